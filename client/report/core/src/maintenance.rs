@@ -141,7 +141,8 @@ pub struct Job {
     pub asked_at: Option<String>,
     pub files_done: u64,
     pub files_failed: u64,
-    /// The files that have kept their redundancy, by what needs it: `hard_link`, `borrower`, `snapshot` or `old_name`.
+    /// The files that have kept their redundancy, by what needs it: `hard_link`, `borrower`, `snapshot`, `locked_snapshot`, `object_lock` or
+    /// `old_name`.
     pub files_spared: std::collections::BTreeMap<&'static str, u64>,
     pub bytes_done: u64,
     pub done: bool,
