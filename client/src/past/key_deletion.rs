@@ -235,7 +235,7 @@ impl Client {
         let mut is_dropped = false;
         let sent = async {
             for op in &plan.ops {
-                self.send_drop(op, what).await?;
+                self.drop_within_quota(op, what).await?;
                 is_dropped |= op.dropped == Some(plan.version.to_wire());
             }
             let Some(op) = &plan.undelete else { return Ok(()) };
@@ -252,6 +252,17 @@ impl Client {
         match sent.await {
             // Only the second step was refused, so the newest version stays under an implied marker.
             Err(error) if is_dropped && error.refusal().is_some() => Ok(()),
+            sent => sent,
+        }
+    }
+
+    /// Deleting a file works however full its tree is. If a quota has no room for the version below, that stays under an implied marker.
+    async fn drop_within_quota(&self, op: &pb::DropVersion, what: &str) -> Result<()> {
+        let unlinks = op.dropped.as_ref().is_some_and(|dropped| dropped.died_at == 0);
+        match self.send_drop(op, what).await {
+            Err(error) if unlinks && error.is_over_quota() => {
+                self.send_drop(&pb::DropVersion { revive_as: Bytes::new(), ..op.clone() }, what).await
+            }
             sent => sent,
         }
     }

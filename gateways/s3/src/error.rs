@@ -5,6 +5,8 @@ use eggs_transfer::Error as TransferError;
 use http::StatusCode;
 use s3s::{S3Error, S3ErrorCode, StdError, s3_error};
 
+pub const QUOTA_EXCEEDED: &str = "QuotaExceeded";
+
 /// An error with a code that `s3s` may not know.
 pub fn with_code(code: &str, message: String) -> S3Error {
     let code = S3ErrorCode::from_bytes(code.as_bytes()).unwrap_or(S3ErrorCode::InternalError);
@@ -46,7 +48,7 @@ pub fn failed(error: ClientError) -> S3Error {
         Refusal::NameTooLong | Refusal::TooDeep => "KeyTooLongError",
         Refusal::InvalidName | Refusal::Invalid => "InvalidArgument",
         Refusal::TooLarge => "EntityTooLarge",
-        Refusal::NoSpace if error.is_over_quota() => "QuotaExceeded",
+        Refusal::NoSpace if error.is_over_quota() => QUOTA_EXCEEDED,
         _ if error.is_not_kept() => "InvalidObjectState",
         _ if is_race(&error) => "SlowDown",
         Refusal::Busy | Refusal::NotEmpty => "SlowDown",

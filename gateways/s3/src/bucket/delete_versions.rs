@@ -10,7 +10,7 @@ use s3s::{S3Error, S3Result, s3_error};
 use super::second_name::{Target, targets};
 use super::{Bucket, Prune, TRIES_MAX, Version};
 use crate::callers::Callers;
-use crate::error::{InS3 as _, failed, is_race};
+use crate::error::{InS3 as _, QUOTA_EXCEEDED, failed, is_race};
 
 /// No program opens the empty file of a marker.
 const MARKER_MODE: u32 = 0o600;
@@ -59,7 +59,16 @@ impl Bucket {
         let mut which = Prune::Implied;
         for _ in 0..TRIES_MAX {
             if is_missing {
-                directory = self.make_directories(path, None).await?;
+                directory = match self.make_directories(path, None).await {
+                    // These keys have no objects, and deleting must work in a full tree.
+                    Err(error) if error.code().as_str() == QUOTA_EXCEEDED => {
+                        for &number in &left {
+                            results[number] = Ok(Deleted::Plain);
+                        }
+                        break;
+                    }
+                    made => made?,
+                };
             }
             let asked = Vec::from_iter(left.iter().map(|&number| names[number].clone()));
             let answers = directory.delete_with_markers(&asked, self.marker_attributes()).await;
