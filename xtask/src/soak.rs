@@ -10,7 +10,7 @@ use crate::steps::{Steps, run};
 use crate::test::{self, LongTests, Profile, Suite, UPGRADES};
 
 /// Seeds of the simulation, besides those of its tests. Loans can lose data, so they get the most.
-const SEEDS: [(&str, &str); 11] = [
+const SEEDS: [(&str, &str); 12] = [
     ("names", "9..25"),
     ("loans", "9..35"),
     ("links", "3..9"),
@@ -22,6 +22,7 @@ const SEEDS: [(&str, &str); 11] = [
     ("needs", "5..13"),
     ("backups", "5..40"),
     ("offsite", "1..8"),
+    ("versions", "5..25"),
 ];
 
 /// Tests of which the full suite runs a smaller version, and the variable that gives them their full size.

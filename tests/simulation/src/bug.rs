@@ -8,6 +8,7 @@ mod links;
 pub(crate) mod loans;
 mod local;
 mod tiers;
+pub(crate) mod versions;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -350,6 +351,16 @@ bugs! {
     ChangedFileIsNew = "changed-file-is-new", caught by Offsite, seed 1 of Offsite;
     /// A shard does not record when a file was restriped.
     RestripeWithoutTime = "restripe-without-time", caught by Offsite, seed 1 of Offsite;
+    /// The collector takes the versions that only `noncurrent` keeps.
+    IgnoreNoncurrent = "ignore-noncurrent", caught by Versions, seed 1 of Versions;
+    /// The collector takes the versions of a removed directory, as if its former place had no `versioning`.
+    RemovedLosesVersions = "removed-loses-versions", caught by Versions, seed 1 of Versions;
+    /// The latest version is dropped in one command, and the one below it comes back in another.
+    DropThenUndelete = "drop-then-undelete", caught by Newest, seed 1 of Versions;
+    /// Expiry unlinks a name without saying which file it expects there.
+    ExpireAnyVersion = "expire-any-version", caught by Due, seed 1 of Versions;
+    /// A shard drops a version that is locked.
+    DropIgnoresLock = "drop-ignores-lock", caught by ObjectLocks, seed 1 of Versions;
 }
 
 impl Bug {
@@ -561,6 +572,7 @@ fn spoil_before<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) -> Res
                 row.tally.iter_mut().flat_map(|tally| &mut tally.own).for_each(|own| own.bytes = 0);
             })
         }
+        (Bug::DropIgnoresLock, Op::DropVersion(op)) => versions::unlock(tx, op),
         (Bug::NoTransactionCheck, op) => forget_step(tx, op),
         (Bug::PurgeIgnoresLoans, Op::Purge(op)) if op.owned => delete_all(tx, &id_key(LOAN, op.target)),
         (Bug::SwapBlindly, Op::SwapBlocks(swap)) => bless_swap(tx, swap),

@@ -66,6 +66,8 @@ pub enum WorkloadKind {
     Backups,
     /// Files, loans and restripes while a bucket gets backups with all contents
     Offsite,
+    /// Versions of S3 keys and their locks, beside expiry, purges and garbage collection
+    Versions,
 }
 
 impl WorkloadKind {
@@ -81,7 +83,11 @@ impl WorkloadKind {
     fn has_own_checks(self) -> bool {
         matches!(
             self,
-            WorkloadKind::Links | WorkloadKind::Holds | WorkloadKind::Readers | WorkloadKind::Needs
+            WorkloadKind::Links
+                | WorkloadKind::Holds
+                | WorkloadKind::Readers
+                | WorkloadKind::Needs
+                | WorkloadKind::Versions
         )
     }
 }

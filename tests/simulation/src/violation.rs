@@ -69,6 +69,14 @@ pub enum Check {
     Needs,
     /// No login removes what a locked snapshot has (BK-7, `check/needs`).
     LockedSnapshots,
+    /// A version of a key stays until it is dropped or a rule ends it (S3-10).
+    Versions,
+    /// A key shows its newest version at every instant (S3-11, `check/versions`).
+    Newest,
+    /// Expiry removes only the version that was due (S3-12, `client/versioning`).
+    Due,
+    /// No login ends a locked version before its date (S3-13, `check/versions`).
+    ObjectLocks,
     /// Garbage collection visits a directory when something in it is due.
     Looks,
     /// Stored totals agree with a recount (TO-2).

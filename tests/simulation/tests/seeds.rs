@@ -84,6 +84,17 @@ fn a_bucket_has_the_contents_of_its_backups() {
     }
 }
 
+#[test]
+fn versions_of_keys_stay_and_the_newest_shows() {
+    let options =
+        Options { workload: WorkloadKind::Versions, operations: 400, shards: 3, ..Options::default() };
+    let reports = run_seeds(&options, &SEEDS);
+    for kind in ["put", "delete", "drop", "lock", "purge", "expire", "prune", "revive", "read", "collect"] {
+        let mut counts = reports.iter().filter_map(|report| report.kinds.get(kind));
+        assert!(counts.any(|[acknowledged, ..]| *acknowledged > 0), "no {kind}");
+    }
+}
+
 fn run_seeds(options: &Options, seeds: &[u64]) -> Vec<Report> {
     let Options { workload, operations, shards, .. } = options;
     let reports = Mutex::new(Vec::new());
@@ -149,12 +160,13 @@ fn without_faults_every_client_is_answered() {
 fn planted_bugs_are_caught() {
     let missed = Mutex::new(BTreeSet::new());
     let stride = std::env::var("EGGS_TEST_STRIDE").map_or(BUG_STRIDE, |text| text.parse().unwrap());
-    // The bugs against needs are caught early in their runs, so all of them are planted.
-    let of_needs = Bug::ALL.iter().filter(|bug| bug.workload() == WorkloadKind::Needs);
+    // The bugs against needs and versions are caught early in their runs, so all of them are planted.
+    let early =
+        Bug::ALL.iter().filter(|bug| matches!(bug.workload(), WorkloadKind::Needs | WorkloadKind::Versions));
     // So are these.
     let of_buckets = &[Bug::NamelessLenderLeftOut, Bug::RestripeWithinRound, Bug::ChangedFileIsNew];
     let stale_reads = &[Bug::WriteSkipsRecall, Bug::NewLeaderForgetsReaders, Bug::GrantInFlight];
-    let always = of_needs.chain(of_buckets).chain(stale_reads);
+    let always = early.chain(of_buckets).chain(stale_reads);
     let bugs = BTreeSet::from_iter(Bug::ALL.iter().step_by(stride).chain(always));
     on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}

@@ -15,7 +15,8 @@
 //! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the witness's
 //! matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what was collected, [`tree`] at the rows as
 //! they are, [`replicas`] at all replicas, [`access`] at the passes of removed users, [`repaired`] at the blocks,
-//! [`needs`] at what is still needed, [`loans`] at shared contents, [`tiers`] at the bucket, [`totals`] at what directories say they hold,
+//! [`needs`] at what is still needed, [`versions`] at the versions of keys,
+//! [`loans`] at shared contents, [`tiers`] at the bucket, [`totals`] at what directories say they hold,
 //! [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
 //! that says nothing for hours, [`late_blocks`] at one beside a frozen host,
 //! [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
@@ -47,6 +48,7 @@ pub(crate) mod silence;
 pub(crate) mod tiers;
 pub(crate) mod totals;
 pub(crate) mod tree;
+pub(crate) mod versions;
 
 use std::time::Duration;
 
@@ -73,7 +75,10 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
         return of_rows(world, wrong);
     }
     if world.cluster.workload == crate::WorkloadKind::Needs {
-        return of_needs(world, wrong);
+        return of_kept(world, wrong, needs::check);
+    }
+    if world.cluster.workload == crate::WorkloadKind::Versions {
+        return of_kept(world, wrong, versions::check);
     }
     // As faults have left it: with what is lost and damaged, every file reads back.
     let facts = Facts::read(world).map_err(|why| Check::Rows.violated(why))?;
@@ -149,11 +154,15 @@ fn of_links(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violati
     of_rows(world, wrong)
 }
 
-/// The checks of the workload `needs`, once the collector has taken all that it ever will.
-fn of_needs(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
+/// The checks of the workloads `needs` and `versions`, once the collector has taken all that it ever will.
+fn of_kept(
+    world: &mut World,
+    wrong: &mut Vec<Violation>,
+    read: impl FnOnce(&mut World) -> Result<Vec<Violation>, Violation>,
+) -> Result<(), Violation> {
     world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
     wrong.extend(world.quiet().and_then(|()| repaired::work_off(world)).err());
-    wrong.extend(needs::check(world)?);
+    wrong.extend(read(world)?);
     Check::Tree.run(wrong, |found| tree::fsck(world, found));
     of_rows(world, wrong)
 }

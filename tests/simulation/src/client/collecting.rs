@@ -25,6 +25,7 @@ use super::port::Port;
 use super::workload::{Common, Workload};
 use crate::WorkloadKind;
 use crate::bug::Bug;
+use crate::bug::versions::spoil_rule;
 use crate::history::{Claim, Death, Outcome};
 use crate::kernel::SECOND;
 
@@ -208,11 +209,14 @@ impl Collector {
         if cluster.bug == Some(Bug::IgnoreRetention) {
             rule.keep.iter_mut().for_each(|said| said.value = 0);
         }
+        spoil_rule(cluster.bug, &mut rule);
         let order = pb::Removal {
             pinned: instants(&round.pins),
             pins_read_at: round.now.0,
             kept_since: rule.kept_since(round.now).0,
             grace_ns: round.grace_ns,
+            breaks_locks: false,
+            knows_versions: true,
         };
         let (visit, left) = (Visit::new(rule, round.now), Left::default());
         let mut look = Look { round, directory, order, visit, gone: 0, left, planned: None };
@@ -244,6 +248,8 @@ impl Collector {
             dead: true,
             want_attributes: true,
             goes_on: true,
+            // Only that workload has markers.
+            with_markers: self.client.port().cluster.workload == WorkloadKind::Versions,
             ..pb::List::default()
         };
         loop {
@@ -393,8 +399,10 @@ impl Collector {
     fn stays(&self, look: &mut Look<'_>, id: u32, entry: &pb::Entry) {
         if entry.owned && InodeId(entry.target).is_directory() {
             look.left.filled(InodeId(entry.target));
+            look.visit.filled(entry);
+        } else {
+            look.visit.postpone();
         }
-        look.visit.postpone();
         self.client.end(id, Outcome::Refused, Vec::new());
     }
 

@@ -68,7 +68,7 @@ impl Workload {
         let now = self.port().chance(85);
         let policy = vec![Claim::Policy { directory, kept: set, now }];
         let id = self.begin(format!("policy of {directory}: {set:?}"), policy.clone());
-        let op = pb::SetRetention { directory: directory.0, set: Some(set), unset: Vec::new(), now };
+        let op = pb::SetRetention { directory: directory.0, set: Some(set), now, ..Default::default() };
         let written =
             self.calls.write(directory.shard(), vec![Op::SetRetention(op)], self.calls.patience()).await;
         self.common.look_at_all.set(true);

@@ -16,6 +16,7 @@ pub(crate) mod files;
 mod holding;
 pub(crate) mod janitor;
 mod keeping;
+pub(crate) mod keys;
 mod leasing;
 mod linking;
 mod looking;
@@ -38,6 +39,7 @@ pub(crate) mod sharing;
 mod stealing;
 mod tiering;
 pub(crate) mod traps;
+mod versioning;
 pub(crate) mod workload;
 
 use std::pin::Pin;

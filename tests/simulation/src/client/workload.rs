@@ -16,6 +16,7 @@ use super::port::Port;
 use super::shared_holds::Reader;
 use super::traps::Trap;
 use crate::WorkloadKind;
+use crate::check::versions::Key;
 use crate::history::{Claim, Edge, Expect, History, Outcome};
 use crate::kernel::MILLISECOND;
 use crate::nodes::bucket::SharedBucket;
@@ -80,6 +81,9 @@ pub(crate) struct Common {
     /// The workload `needs`: what must stay readable, and the directories that any client may purge.
     pub promises: RefCell<Vec<crate::check::needs::Promise>>,
     pub purgeable: RefCell<Vec<InodeId>>,
+    /// The workload `versions`: all keys, and those that clients still change.
+    pub keys: RefCell<Vec<Rc<Key>>>,
+    pub busy_keys: RefCell<Vec<Rc<Key>>>,
     /// How many names traps have used.
     pub trap_names: Cell<u32>,
     /// Passes of users that were removed.
@@ -118,7 +122,7 @@ pub(crate) async fn run(client: usize, life: u64, port: Port, common: Rc<Common>
     calls.writes_to_bucket = common.bucket.is_some();
     let prefix = format!("c{client}.{life}-");
     if calls.port.cluster.workload != WorkloadKind::Readers {
-        return work(Workload::new(client, prefix, calls, common)).await;
+        return Box::pin(work(Workload::new(client, prefix, calls, common))).await;
     }
     let reader = Rc::new(Reader::new(prefix.clone(), &calls, Rc::clone(&common)));
     calls.reader = Some(Rc::clone(&reader));
@@ -166,6 +170,9 @@ impl Workload {
         }
         if self.port().cluster.workload == WorkloadKind::Offsite {
             return self.one_of_offsite().await;
+        }
+        if self.port().cluster.workload == WorkloadKind::Versions {
+            return Box::pin(self.one_of_versions()).await;
         }
         if super::mounting::is_due(self) {
             return super::mounting::run(self.clone()).await;

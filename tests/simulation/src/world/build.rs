@@ -47,7 +47,7 @@ fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
         return at_once;
     }
     // These need today's level, so most of their runs have it from the start.
-    if options.workload == WorkloadKind::Needs
+    if matches!(options.workload, WorkloadKind::Needs | WorkloadKind::Versions)
         || (options.workload != WorkloadKind::Names && kernel.chance(800))
     {
         return (Release::Today, Release::Today);
