@@ -10,6 +10,7 @@ use eggs_client::Client;
 use eggs_s3_core::chunks::Chunks;
 use eggs_s3_core::guard::{self, Head, Operation, Signing};
 use eggs_s3_core::key;
+use eggs_s3_core::list::order::Order;
 use eggs_transfer::Budget;
 use http::header::{CONNECTION, CONTENT_RANGE, CONTENT_TYPE};
 use http::request::Parts;
@@ -163,6 +164,8 @@ fn mend(response: &mut Response<Body>, exchange: &Exchange, id: u64) {
     } else if exchange.operation.get() == Some(&"GetObjectAttributes") {
         let xml = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
         *response.body_mut() = xml.into();
+    } else if let Some(order) = response.extensions_mut().remove::<Order>() {
+        *response.body_mut() = order.apply(&String::from_utf8_lossy(&xml)).into();
     }
 }
 

@@ -4285,7 +4285,7 @@ pub struct AddMarker {
 }
 /// Ends a version, and leaves the past as it is. A living entry is unlinked. The directory may be removed, unless `revive_as` is set.
 /// The writer has listed the key's versions. Unless a file still has one of the key's names afterwards, the shard checks what it has seen:
-/// no entry of these names has died after `seen_until`, and `newest` is not dropped. Otherwise the answer is Changed. Answers done.
+/// these names have no later death, and `newest` is not dropped. Otherwise the answer is Changed. Answers done.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DropVersion {
     #[prost(fixed64, tag = "1")]
@@ -4296,9 +4296,12 @@ pub struct DropVersion {
     /// The newest version that is left, which is dead. Unset if this directory has no other version of the key.
     #[prost(message, optional, tag = "3")]
     pub newest: ::core::option::Option<VersionEntry>,
-    /// The latest death that the writer has seen of the key's names, of whatever entry. 0: it has seen no death.
+    /// The latest death that the writer has seen of the key's first name, of whatever entry. 0: it has seen no death.
     #[prost(fixed64, tag = "4")]
     pub seen_until: u64,
+    /// The same of the second name, which is read with another request.
+    #[prost(fixed64, tag = "6")]
+    pub second_seen_until: u64,
     /// Not empty: `newest` is undeleted under this name of its key, in the same step.
     #[prost(bytes = "bytes", tag = "5")]
     pub revive_as: ::prost::bytes::Bytes,

@@ -129,11 +129,9 @@ impl Dropping {
         match self.ops.last_mut() {
             Some(last) if last.directory == directory => last.revive_as = revive_as,
             _ => self.ops.push(pb::DropVersion {
-                directory,
-                dropped: None,
                 newest: Some(newest.to_wire()),
-                seen_until: reader.seen_until(newest.directory),
                 revive_as,
+                ..reader.seen_in(newest.directory)
             }),
         }
     }
@@ -143,11 +141,9 @@ impl Dropping {
 fn drop_of(reader: &Reader, version: &KeyVersion, staying: Option<&KeyVersion>) -> pb::DropVersion {
     let newest = staying.filter(|staying| staying.directory == version.directory && !staying.is_living());
     pb::DropVersion {
-        directory: version.directory.0,
         dropped: Some(version.to_wire()),
         newest: newest.map(KeyVersion::to_wire),
-        seen_until: reader.seen_until(version.directory),
-        revive_as: Bytes::new(),
+        ..reader.seen_in(version.directory)
     }
 }
 

@@ -287,10 +287,18 @@ impl Reader {
         &self.names
     }
 
-    /// The latest death of the key's names in a directory.
-    pub(super) fn seen_until(&self, directory: InodeId) -> u64 {
-        let sources = self.sources.iter().filter(|source| source.directory == directory);
-        sources.map(|source| source.seen_until).max().unwrap_or(0)
+    /// A drop in a directory that says only which deaths were read there.
+    pub(super) fn seen_in(&self, directory: InodeId) -> pb::DropVersion {
+        let seen_until = |name: Option<&Bytes>| {
+            let mut sources = self.sources.iter().filter(|source| source.directory == directory);
+            sources.find(|source| Some(&source.name) == name).map_or(0, |source| source.seen_until)
+        };
+        pb::DropVersion {
+            directory: directory.0,
+            seen_until: seen_until(self.names.first()),
+            second_seen_until: seen_until(self.names.get(1)),
+            ..Default::default()
+        }
     }
 
     /// The name under which a file can come back when `dropped` goes. It is the second only while a directory has the first.

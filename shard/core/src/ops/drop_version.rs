@@ -5,6 +5,7 @@
 
 use eggs_machine::table::after;
 use eggs_machine::{Table, TableError};
+use eggs_proto::names::BESIDE;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop, done};
@@ -32,7 +33,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     };
     let mut newest = None;
     if !keeps_object(context, directory, key, freed)? {
-        check_seen(context, (directory, &row), key, Time(op.seen_until))?;
+        check_seen(context, (directory, &row), key, op)?;
         newest = op.newest.as_ref().map(|entry| context.version(directory, entry)).transpose()?;
     }
     let revived = if revives { Some(revivable(context, op, newest, freed)?) } else { None };
@@ -96,10 +97,11 @@ fn check_seen<T: Table + ?Sized>(
     context: &Context<'_, '_, T>,
     (directory, row): (InodeId, &pb::DirectoryRow),
     key: &[u8],
-    seen_until: Time,
+    op: &pb::DropVersion,
 ) -> Result<(), Stop> {
-    let hidden_until = Some(Time(row.marked_at)).filter(|&marked_at| marked_at > seen_until);
     for name in versions::names_of_key(key) {
+        let seen_until = Time(if name.ends_with(BESIDE) { op.second_seen_until } else { op.seen_until });
+        let hidden_until = Some(Time(row.marked_at)).filter(|&marked_at| marked_at > seen_until);
         for died_at in std::iter::once(seen_until).chain(hidden_until) {
             if has_later_death(&*context.tx, Death { directory, name: &name, died_at }, row)? {
                 return Err(ShardError::Changed.with(quoted(&name)).into());

@@ -297,7 +297,14 @@ fn version_ops() -> impl Strategy<Value = Op> {
         }),
         (ids(), entries(), entries(), times(), names()).prop_map(
             |(directory, dropped, newest, seen_until, revive_as)| {
-                Op::DropVersion(pb::DropVersion { directory, dropped, newest, seen_until, revive_as })
+                Op::DropVersion(pb::DropVersion {
+                    directory,
+                    dropped,
+                    newest,
+                    seen_until,
+                    second_seen_until: seen_until,
+                    revive_as,
+                })
             }
         ),
         (ids(), entries(), times(), any::<Option<bool>>()).prop_map(

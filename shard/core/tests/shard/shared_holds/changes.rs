@@ -134,6 +134,7 @@ fn likely(shard: &Shard, kind: usize, [a, b, c, d]: [usize; 4]) -> Op {
                 dropped: wire(&dropped),
                 newest: newest.as_ref().and_then(wire),
                 seen_until: u64::MAX,
+                second_seen_until: u64::MAX,
                 revive_as: newest.map(|entry| entry.name).unwrap_or_default(),
             })
         }

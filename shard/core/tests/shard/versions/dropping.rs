@@ -9,11 +9,13 @@ fn request(
     newest: Option<&pb::Entry>,
     revive_as: &'static str,
 ) -> pb::DropVersion {
+    let seen_until = dead(shard, ROOT).iter().map(|entry| entry.died_at).max().unwrap_or(0);
     pb::DropVersion {
         directory: ROOT,
         dropped: dropped.and_then(wire),
         newest: newest.and_then(wire),
-        seen_until: dead(shard, ROOT).iter().map(|entry| entry.died_at).max().unwrap_or(0),
+        seen_until,
+        second_seen_until: seen_until,
         revive_as: revive_as.into(),
     }
 }

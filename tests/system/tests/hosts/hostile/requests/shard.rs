@@ -139,6 +139,7 @@ impl Requests {
                 dropped: entry,
                 newest: self.some(Self::version_entry),
                 seen_until: self.u64(),
+                second_seen_until: self.u64(),
                 revive_as: self.name(),
             }),
             _ => WriteOp::LockVersion(pb::LockVersion {
