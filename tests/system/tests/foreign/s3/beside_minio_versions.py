@@ -53,6 +53,7 @@ class Versions(Run):
         if name in ("VersionId", "CopySourceVersionId", "DeleteMarkerVersionId", "DeleteMarker") and theirs is None:
             # MinIO leaves out the id `null`, the id of a source that the request does not name, and some notes about markers.
             is_about_marker = operation.startswith("delete_object") and ("Delete" in arguments or arguments.get("VersionId", NULL) == NULL)
+            is_about_marker |= operation == "delete_object" and (name, ours) == ("DeleteMarker", True)
             return ours == "null" or name == "CopySourceVersionId" or is_about_marker
         if name == "Expiration":
             # MinIO rounds up to midnight, leaves it out for copies, and also sends it for old versions.

@@ -245,10 +245,10 @@ def test_unsigned_requests_get_old_versions_only_by_a_grant(versioned):
 
 
 def test_an_object_is_deleted_by_id_although_the_version_below_does_not_fit(versioned):
-    eggsctl(f"quota set /{versioned.name} --bytes 30K")
-    large = put(versioned, "key", bytes(20 << 10))
+    eggsctl(f"quota set /{versioned.name} --bytes 3M")
+    large = put(versioned, "key", bytes(2 << 20))
     small = put(versioned, "key", b"small")
-    versioned.put("other", bytes(20 << 10))
+    versioned.put("other", bytes(2 << 20))
     versioned.delete_object(Key="key", VersionId=small)
     listed = versioned.list_object_versions(Prefix="key")
     assert [version["VersionId"] for version in listed["Versions"]] == [large]
@@ -257,4 +257,4 @@ def test_an_object_is_deleted_by_id_although_the_version_below_does_not_fit(vers
         versioned.delete_object(Key="key", VersionId=marker["VersionId"])
     versioned.delete_object(Key="other")
     versioned.delete_object(Key="key", VersionId=marker["VersionId"])
-    assert versioned.get("key") == bytes(20 << 10)
+    assert versioned.get("key") == bytes(2 << 20)

@@ -61,8 +61,9 @@ impl Samba {
         client.arg(format!("//{}/share", self.address.ip()));
         client.args(["--configfile", "smb.conf", "--port", &self.address.port().to_string()]);
         client.args(["--user", &format!("{USER}%{PASSWORD}"), "--command", command]);
-        let said = run(&mut client, b"", TOO_LONG).ok().text();
-        assert!(!said.contains("NT_STATUS"), "{command}: {said}");
+        let outcome = run(&mut client, b"", TOO_LONG);
+        let said = format!("{}{}", String::from_utf8_lossy(&outcome.stdout), outcome.stderr);
+        assert!(outcome.code == Some(0) && !said.contains("NT_STATUS"), "{command}: {said}");
         said
     }
 

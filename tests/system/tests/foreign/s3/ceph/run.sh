@@ -23,8 +23,8 @@ start() {
 case $server in
 eggsfs)
     export EGGS_SHUCKLE=127.0.0.1:5000
-    start eggsctl up --data data --listen $EGGS_SHUCKLE --s3=127.0.0.1:$port
-    eggsctl user add tester --role writer >/dev/null
+    start eggsctl up --data data --listen $EGGS_SHUCKLE --s3=127.0.0.1:$port --s3-cors-origin '*'
+    eggsctl user add tester --role admin >/dev/null
     eggsctl s3 key add tester >profile
     id=$(sed -n 's/^aws_access_key_id *= *//p' profile) secret=$(sed -n 's/^aws_secret_access_key *= *//p' profile)
     ;;
