@@ -137,7 +137,10 @@ async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time
             "{bucket} has no snapshot of this name, or several; a time is written as in 20261201T180000Z"
         ));
     };
-    time.past(caller.client.now()).map_err(|why| s3_error!(NoSuchBucket, "{why}"))
+    let now = caller.client.now();
+    time.limit(now).map_err(|why| s3_error!(NoSuchBucket, "{why}"))?;
+    // The usual message suggests forms that a bucket's name cannot have.
+    time.past(now).map_err(|_| s3_error!(NoSuchBucket, "{snapshot} is in the future"))
 }
 
 /// The directory that was the root of the key at an instant, if it is another one now.
