@@ -17,6 +17,7 @@
 use bytes::Bytes;
 use eggs_proto::limits::NAME_BYTES_MAX;
 use eggs_proto::names::REPLACED;
+use eggs_proto::versions::Versioned;
 use eggs_proto::{InodeId, ShardError, Time};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -26,6 +27,7 @@ use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::breadth_first::{DIRECTORIES_AT_ONCE, walk_levels};
 use crate::names::path::Path;
 use crate::names::removals::PUBLISH_PAUSE;
+use crate::past::locked_keys::check_may_replace;
 use crate::settings::handover::{DroppedPolicy, Handover};
 use crate::types::{AttributeChanges, Entry, ListOptions, Metadata, Replace, Resolved};
 
@@ -49,6 +51,9 @@ pub struct Publication {
     pub not_read: Option<ClientError>,
     /// Why the old tree, or a part of it, is still there. The next call with the same staging path removes it.
     pub not_removed: Option<ClientError>,
+    /// Whether a directory with versioning was replaced. Its versions have gone along with it.
+    #[doc(hidden)]
+    pub has_moved_versions: bool,
 }
 
 /// Why nothing was published.
@@ -99,6 +104,7 @@ impl Client {
     /// What is set on a directory stays at its path: quota, policies, grants, snapshots, exports, access keys, keys and mounts. A policy
     /// that the new directory has itself wins, and files stay stored as they were written. Nothing is published if the new tree exceeds a
     /// quota, or if a setting would end that the caller may not end. The janitor moves what the caller cannot, so this may wait for it.
+    /// A directory in which the policy `object-lock` applies is not replaced.
     pub async fn publish(
         &self,
         staging: impl AsRef<[u8]>,
@@ -135,6 +141,9 @@ impl Client {
                             self.check_handed_over(old, &what).await?;
                             return Err(refusal);
                         }
+                        if old.inode.is_directory() {
+                            check_may_replace(&old.policies, &what)?;
+                        }
                         self.note(new.inode, old.inode).await.map_err(|error| error.on(&paths.0))?;
                         self.take_place((&paths.1, old), (&paths.0, &new)).await
                     }
@@ -144,6 +153,7 @@ impl Client {
                     Err(error) => return Err(error.into()),
                     Ok(dropped) => {
                         let inode = new.inode;
+                        let has_moved_versions = old.as_ref().is_some_and(has_versioning);
                         let old = old.map(|old| old.inode);
                         let at = self.named_at(destination, inode).await;
                         let not_removed = match old {
@@ -157,6 +167,7 @@ impl Client {
                             dropped,
                             not_read: None,
                             not_removed,
+                            has_moved_versions,
                         });
                     }
                 }
@@ -200,6 +211,7 @@ impl Client {
         }
         let request = self.handover_request((destination, old), (staging, new));
         let mut handover = Handover::plan(self, request).await.map_err(|error| error.on(destination))?;
+        handover.check_object_locks()?;
         handover.run(Box::pin(exchange)).await?;
         Ok(handover.dropped())
     }
@@ -300,6 +312,10 @@ fn check(new: &Resolved, old: &Resolved) -> Result<(), PublishError> {
         return Err(PublishError::NotDirectory);
     }
     Ok(())
+}
+
+fn has_versioning(old: &Resolved) -> bool {
+    old.inode.is_directory() && Versioned::of(&old.policies).is_some()
 }
 
 /// The path of the old tree while it is removed. Of a very long name only the end is used, so this is never `staging` itself.

@@ -19,6 +19,7 @@ use crate::names::more_attributes::More;
 use crate::names::path::Path;
 use crate::names::rename::{NewParent, RenameWords};
 use crate::names::walk::Start;
+use crate::past::locked_keys::has_object_lock;
 use crate::types::{
     CreateOptions, ListOptions, Made, MoreAttributes, Moved, NewAttributes, Policies, Replace, Resolved,
 };
@@ -257,7 +258,8 @@ impl Directory {
         let (old, from_text) = self.checked(from.as_ref())?;
         let (new, to_text) = directory.checked(to.as_ref())?;
         let words = RenameWords { from: &from_text, to: &to_text };
-        if self.inode == directory.inode {
+        // Under `object-lock`, the look-up must tell whether it is a directory.
+        if self.inode == directory.inode && !has_object_lock(&self.policies) {
             return self.client.rename_within(self.inode, old, new, replace, words).await;
         }
         // The coordinator may refuse a directory because of where it has moved since.

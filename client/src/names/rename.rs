@@ -10,12 +10,16 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_directory, check_name, is_changed, link_reply, optional};
 use crate::names::path::Path;
 use crate::names::walk::{Start, Walked, Want};
+use crate::past::locked_keys::Leaving;
 use crate::types::{Moved, Replace};
 use crate::{Client, Directory};
 
 /// # Moving
 impl Client {
     /// Moves a file, link or directory to exactly `to`. Returns what was replaced.
+    ///
+    /// # Errors
+    /// [`ClientError::is_object_locked`]: it is a locked file, or a directory below the policy `object-lock` that has or had entries.
     pub async fn rename(
         &self,
         from: impl AsRef<[u8]>,
@@ -68,6 +72,7 @@ impl Client {
                 };
                 let (old_directory, target, new_directory) = (old.directory, old.target(), new.inode);
                 check_directory(new_directory, &words.to)?;
+                self.check_may_move(leaving(&old, &old_name), words.from).await?;
                 if old_directory == new_directory {
                     return self.rename_within(new_directory, old_name, new_name, replace, words).await;
                 }
@@ -157,6 +162,8 @@ impl Client {
                 if expected.is_some_and(|expected| expected != (first.inode, second.inode)) {
                     return Err(ClientError::of(ShardError::Changed, what));
                 }
+                self.check_may_move(leaving(&first, &name), one_text).await?;
+                self.check_may_move(leaving(&second, &other_name), other_text).await?;
                 if first.directory == second.directory {
                     if expected.is_some() {
                         self.wait_for_upgrade("exchange the names whatever they lead to", &what).await?;
@@ -209,6 +216,10 @@ impl Client {
         let op = pb::Rename { directory: directory.0, old_name, new_name, replace: replace.to_wire() };
         moved(self.shared.write_one(directory, write_op::Op::Rename(op)).await?, words)
     }
+}
+
+fn leaving<'a>(walked: &'a Walked, name: &'a [u8]) -> Leaving<'a> {
+    Leaving { parent: walked.directory, name, inode: walked.inode, policies: &walked.policies }
 }
 
 /// What a shard says of a move that it has made alone.

@@ -5,6 +5,7 @@ use futures_util::future::BoxFuture;
 
 use crate::Directory;
 use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::past::locked_keys::Leaving;
 use crate::types::Replace;
 
 /// How often both names are looked up again because others have changed them.
@@ -56,6 +57,9 @@ impl Directory {
             if !self.client.has_leases().await {
                 return refused(ShardError::Exists);
             }
+            let leaving =
+                Leaving { parent: self.inode, name: from, inode: target, policies: self.policies() };
+            self.client.check_may_move(leaving, &self.what(from)).await?;
             let to = (directory.inode, to, directory.policies());
             let _claim = self.client.admit_move((target, &self.policies), to, &what).await?;
             let op = pb::Move {

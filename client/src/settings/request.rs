@@ -20,6 +20,7 @@ use super::policies::Policy;
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::path::Path;
+use crate::past::locked_keys::check_may_replace;
 use crate::types::{Replace, Resolved};
 
 /// The pause between two looks at a request.
@@ -88,6 +89,12 @@ impl Handover {
     fn impossible(&self, why: &str) -> ClientError {
         let reason = format!("what is set on it, or below it, cannot go to another directory {why}");
         ClientError::refused(Refusal::Other, reason, self.what(b""))
+    }
+
+    /// Refuses a `publish` that would replace a directory with `object-lock` further down in the old tree.
+    pub(crate) fn check_object_locks(&self) -> Result<()> {
+        let what = self.what(b"");
+        self.pairs.iter().try_for_each(|pair| check_may_replace(&pair.old.policies, &what))
     }
 
     /// Makes the handover, or has it made. `switch` does what [`Handover::switch`] does, with the caller's paths in its errors.

@@ -223,8 +223,10 @@ impl Mount {
     ) -> Result<Option<Time>, Failure> {
         let (mut old, mut new) =
             (self.cluster.directory(from.directory)?, self.cluster.directory(to.directory)?);
+        // The policy `object-lock` can forbid the rename of a directory.
+        let may_be_directory = how == Renaming::Exchange || known.is_some_and(InodeId::is_directory);
         // Only both together tell which quotas are entered.
-        if from.directory != to.directory
+        if (from.directory != to.directory || may_be_directory)
             && let Some(left) = self.writable.shared.with_quotas(from.directory).await
         {
             (old, new) = (left, self.limited(to.directory).await?);

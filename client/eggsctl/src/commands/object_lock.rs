@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use eggs_client::LockChange;
+use eggs_client::{ClientError, LockChange};
 use eggs_proto::Time;
 use eggs_trees::{ClusterPath, times};
 use jiff::tz::TimeZone;
@@ -11,11 +11,13 @@ use serde::Serialize;
 
 use crate::args::JsonFlag;
 use crate::context::{Context, failure};
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::moment;
 use crate::output::{JsonPath, json_time};
 
 const SECOND_NS: u64 = 1_000_000_000;
+const NO_LIVING_FILE: &str =
+    "no such file or directory; for a deleted file, give --version-id with an id that `eggsctl log` prints";
 
 /// Keep a version of a file until a date, or show its lock
 ///
@@ -65,7 +67,10 @@ impl ObjectLock {
         let client = context.client().await?;
         let path = self.path.as_bytes();
         let version = self.version_id.as_deref();
-        let failed = |error| failure(&self.path, error);
+        let failed = |error: ClientError| match version {
+            None if error.is_not_found() => Failure::refused(&self.path, NO_LIVING_FILE),
+            _ => failure(&self.path, error),
+        };
         let mut change = LockChange::default();
         if let Some(lasts) = self.lasts {
             // S3 shows dates in milliseconds, and its clients must be able to repeat what they were shown.

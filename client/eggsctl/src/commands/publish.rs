@@ -81,6 +81,12 @@ impl Publish {
             context.out.remark(format_args!("warning: {path}: {what}: {reason}"));
         }
         let (at, destination) = (times::rfc3339(published.at), &self.destination);
+        if published.has_moved_versions {
+            let staging = &self.staging;
+            context.out.remark(format_args!(
+                "note: the earlier versions of the files in {destination} are now under {staging}.replaced-by-publish"
+            ));
+        }
         if !self.json.json {
             let fixed = quoted(fixed_path);
             return context.out.line(format_args!(

@@ -136,6 +136,8 @@ struct Cell<'a> {
     /// An access key, or the route of a share link.
     key: String,
     mount: Option<MountedDirectory>,
+    /// The last word of its policies.
+    object_lock: &'static str,
 }
 
 impl Cell<'_> {
@@ -146,7 +148,12 @@ impl Cell<'_> {
         assert!(cluster.s3(&cluster.key, "PUT", &format!("{base}/other")));
         let before_creation = cluster.now();
         assert!(cluster.s3(&cluster.key, "PUT", &format!("{base}/top/d/sub/first")));
-        let mut cell = Cell { cluster, setting, name, base, key: String::new(), mount: None };
+        let object_lock = match change {
+            // `publish` does not replace a directory with this policy.
+            Change::Publish | Change::PublishAbove | Change::RollBackAPublish => "",
+            _ => " object-lock=on",
+        };
+        let mut cell = Cell { cluster, setting, name, base, key: String::new(), mount: None, object_lock };
         cell.set(folder);
 
         let directory = cell.change(change, before_creation);
@@ -178,7 +185,8 @@ impl Cell<'_> {
             Setting::Policies => succeed(
                 admin,
                 &format!(
-                    "policy set {directory} keep=90d span=64M:mirror2 share=off cloud=7d locked=on noncurrent=40d expire=400d object-lock=on"
+                    "policy set {directory} keep=90d span=64M:mirror2 share=off cloud=7d locked=on noncurrent=40d expire=400d{}",
+                    self.object_lock
                 ),
             ),
             Setting::Grants => succeed(admin, &format!("grant ann {directory} writer")),
@@ -233,7 +241,14 @@ impl Cell<'_> {
             Change::Publish | Change::PublishAbove => {
                 let below = if change == Change::Publish { "/d" } else { "" };
                 writer.ok(&format!("mkdir -p {base}/next/d/sub"));
-                writer.ok(&format!("publish {base}/next{below} {base}/top{below}"));
+                let published =
+                    writer.run(format!("publish {base}/next{below} {base}/top{below}").split(' '));
+                // It has a note about versions.
+                if change == Change::Publish && self.setting == Setting::Policies {
+                    let _ = published.code(0);
+                } else {
+                    published.ok();
+                }
             }
             Change::RemoveAndMake => {
                 let removed = writer.run(["rm", "-r", &format!("{base}/top")]);
@@ -296,8 +311,9 @@ impl Cell<'_> {
                 let stored = admin.ok(&format!("stat {probe}")).text();
                 assert!(stored.contains("layout=mirror2"), "{stored}");
                 let inherited = admin.run(["policy", "get", &format!("{directory}/sub")]).code(0).text();
-                let policies = "keep=90d share=off cloud=7d locked=on versioning=on noncurrent=40d expire=400d object-lock=on";
-                for policy in policies.split(' ') {
+                let policies =
+                    "keep=90d share=off cloud=7d locked=on versioning=on noncurrent=40d expire=400d";
+                for policy in policies.split(' ').chain(self.object_lock.split_whitespace()) {
                     assert!(inherited.contains(policy), "{inherited}");
                 }
                 writer.refused(&format!("rm -r {directory}"), &["its retention"]);
@@ -445,7 +461,7 @@ fn assert_mounts_drop_no_setting(cluster: &Cluster, folder: &Path) {
 fn assert_settings_outlive_a_restore(cluster: Cluster, folder: &Path) {
     fn cell(cluster: &Cluster, setting: Setting, key: String) -> Cell<'_> {
         let name = format!("{setting:?}-Restore");
-        Cell { cluster, setting, base: format!("/cells/{name}"), name, key, mount: None }
+        Cell { cluster, setting, base: format!("/cells/{name}"), name, key, mount: None, object_lock: "" }
     }
     let mut keys = Vec::new();
     for setting in Setting::ALL.into_iter().filter(|&setting| setting != Setting::Mount) {

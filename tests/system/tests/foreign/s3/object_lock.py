@@ -70,6 +70,7 @@ def test_no_door_ends_a_locked_version(vault):
 
     eggsctl(f"rm -r /{vault.name}/d")
     assert "the file is locked until 20" in refusal_of(f"purge --yes /{vault.name}")
+    assert "--version-id" in refusal_of(f"object-lock {path}")
     with refused("AccessDenied"):
         vault.delete_object(**version)
     for weaker in retention(-0.5), retention(1, "GOVERNANCE"):
@@ -79,6 +80,41 @@ def test_no_door_ends_a_locked_version(vault):
     assert vault.get_object_retention(**version)["Retention"] == retention(1)
     assert vault.get_object(**version)["Body"].read() == b"locked"
     assert json.loads(eggsctl(f"object-lock {path} --version-id {version['VersionId']} --json"))["locked_until"]
+
+
+def test_no_directory_takes_a_locked_version_from_its_key(vault):
+    top, stage = f"/{vault.name}", f"/{vault.name}-stage"
+    version = {"Key": "d/a", "VersionId": vault.put("d/a", b"locked", **LOCK)["VersionId"]}
+    eggsctl(f"mkdir {stage} {top}/stage {top}/new {top}/emptied")
+    vault.put("emptied/a", **LOCK)
+    eggsctl(f"rm {top}/emptied/a")
+    for words in (
+        f"mv {top}/d {top}-outside",
+        f"mv {top}/d {top}/e",
+        f"mv {top}/emptied {top}/e",
+        f"mv --exchange {stage} {top}/d",
+        f"publish {top}/d {stage}",
+        f"publish {top}/stage {top}/d",
+        f"publish {stage} {top}",
+    ):
+        assert "policy object-lock" in refusal_of(words), words
+
+    mounted = Path(f"mount{top}")
+    until((mounted / "d").exists)
+    # After these, the mount may hold the directory.
+    for number in range(10):
+        (mounted / f"beside-{number}").touch()
+    for target in "e", "stage/d", "new":
+        with pytest.raises(OSError) as caught:
+            (mounted / "d").rename(mounted / target)
+        assert caught.value.errno == errno.EPERM, target
+    (mounted / "New folder").mkdir()
+    (mounted / "New folder").rename(mounted / "named")
+
+    eggsctl(f"mv {top}/new {top}/newer")
+    eggsctl(f"mv {top} {top}-renamed")
+    eggsctl(f"mv {top}-renamed {top}")
+    assert vault.get_object(**version)["Body"].read() == b"locked"
 
 
 def test_every_kind_of_upload_gets_the_default_retention(vault):
