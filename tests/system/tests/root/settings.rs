@@ -461,7 +461,8 @@ fn assert_mounts_drop_no_setting(cluster: &Cluster, folder: &Path) {
 fn assert_settings_outlive_a_restore(cluster: Cluster, folder: &Path) {
     fn cell(cluster: &Cluster, setting: Setting, key: String) -> Cell<'_> {
         let name = format!("{setting:?}-Restore");
-        Cell { cluster, setting, base: format!("/cells/{name}"), name, key, mount: None, object_lock: "" }
+        let object_lock = " object-lock=on";
+        Cell { cluster, setting, base: format!("/cells/{name}"), name, key, mount: None, object_lock }
     }
     let mut keys = Vec::new();
     for setting in Setting::ALL.into_iter().filter(|&setting| setting != Setting::Mount) {
