@@ -312,12 +312,30 @@ async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, wor
     planted
 }
 
+/// The cells of all doors whose cases are wanted.
+async fn plant_table(client: &Client, programs: &Programs, is_wanted: fn(Case) -> bool) -> Vec<Cell> {
+    let mut cells = Vec::new();
+    for destroyer in Destroyer::ALL {
+        for &door in doors(destroyer) {
+            cells.extend(Box::pin(plant_column(client, programs, destroyer, door, is_wanted)).await);
+        }
+    }
+    cells
+}
+
 /// The cells of one door. Each also has a deleted file `waste` that nothing needs, to show that the destroyer has run.
-async fn plant_column(client: &Client, programs: &Programs, destroyer: Destroyer, door: Door) -> Vec<Cell> {
+async fn plant_column(
+    client: &Client,
+    programs: &Programs,
+    destroyer: Destroyer,
+    door: Door,
+    is_wanted: fn(Case) -> bool,
+) -> Vec<Cell> {
     let mut cells = Vec::new();
     let is_lock = |need| matches!(need, Need::LockedSnapshot | Need::ObjectLock);
     let needs = Need::ALL.into_iter().filter(|&need| door != Door::RequestOfAdmin || is_lock(need));
-    for (need, &case) in needs.flat_map(|need| cases(need).iter().map(move |case| (need, case))) {
+    let rows = needs.flat_map(|need| cases(need).iter().map(move |&case| (need, case)));
+    for (need, case) in rows.filter(|&(_, case)| is_wanted(case)) {
         for place in ["near", "far"] {
             let work = format!("/near/area/{door:?}/{case:?}-{place}");
             let data = format!("/{place}/{HIDDEN}/{door:?}-{case:?}");
@@ -430,16 +448,13 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     runtime.block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
     let client = runtime.block_on(up.client());
     let programs = runtime.block_on(Programs::start(&up));
-    let mut cells = Vec::new();
-    for destroyer in Destroyer::ALL {
-        for &door in doors(destroyer) {
-            cells.extend(runtime.block_on(plant_column(&client, &programs, destroyer, door)));
-        }
-    }
-    for cell in cells.iter().filter(|cell| cell.case.expires()) {
+    // These files must have expired before the snapshots of `/` are made, which would keep them.
+    let mut cells = runtime.block_on(plant_table(&client, &programs, Case::expires));
+    for cell in &cells {
         let path = format!("{}/f", cell.work);
         until(&path, TOO_LONG, || runtime.block_on(client.death_of(&path, Time::ZERO)).ok());
     }
+    cells.extend(runtime.block_on(plant_table(&client, &programs, |case| !case.expires())));
     let upkeep = eggs_client::upkeep::Upkeep::new(&client);
     for cell in cells.iter().filter(|cell| cell.need == Need::InUse) {
         until("the use is reported", TOO_LONG, || {
