@@ -25,9 +25,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::breadth_first::{DIRECTORIES_AT_ONCE, walk_levels};
+use crate::names::locked_keys::check_may_replace;
 use crate::names::path::Path;
 use crate::names::removals::PUBLISH_PAUSE;
-use crate::past::locked_keys::check_may_replace;
 use crate::settings::handover::{DroppedPolicy, Handover};
 use crate::types::{AttributeChanges, Entry, ListOptions, Metadata, Replace, Resolved};
 

@@ -15,11 +15,11 @@ use crate::names::by_path::{
     DIRECTORY_MODE, attributes_or, check_directory, check_name, done, done_at, file_attributes, link_reply,
 };
 use crate::names::listing::Listing;
+use crate::names::locked_keys::has_object_lock;
 use crate::names::more_attributes::More;
 use crate::names::path::Path;
 use crate::names::rename::{NewParent, RenameWords};
 use crate::names::walk::Start;
-use crate::past::locked_keys::has_object_lock;
 use crate::types::{
     CreateOptions, ListOptions, Made, MoreAttributes, Moved, NewAttributes, Policies, Replace, Resolved,
 };

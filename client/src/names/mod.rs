@@ -9,6 +9,7 @@ pub(crate) mod file_time;
 pub(crate) mod find_many;
 mod inherit;
 pub(crate) mod listing;
+pub(crate) mod locked_keys;
 pub(crate) mod locked;
 pub(crate) mod more_attributes;
 pub(crate) mod path;

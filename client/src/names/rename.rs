@@ -8,9 +8,9 @@ use futures_util::future::BoxFuture;
 use crate::connection::link_count::mark;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_directory, check_name, is_changed, link_reply, optional};
+use crate::names::locked_keys::Leaving;
 use crate::names::path::Path;
 use crate::names::walk::{Start, Walked, Want};
-use crate::past::locked_keys::Leaving;
 use crate::types::{Moved, Replace};
 use crate::{Client, Directory};
 

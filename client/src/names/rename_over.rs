@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 
 use crate::Directory;
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::past::locked_keys::Leaving;
+use crate::names::locked_keys::Leaving;
 use crate::types::Replace;
 
 /// How often both names are looked up again because others have changed them.

@@ -4,7 +4,6 @@ pub(crate) mod deleted;
 pub(crate) mod key_deletion;
 pub(crate) mod key_place;
 pub(crate) mod key_versions;
-pub(crate) mod locked_keys;
 pub(crate) mod object_lock;
 pub(crate) mod purge;
 pub(crate) mod purged;

@@ -19,8 +19,8 @@ use super::handover::{Handover, Pair};
 use super::policies::Policy;
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
+use crate::names::locked_keys::check_may_replace;
 use crate::names::path::Path;
-use crate::past::locked_keys::check_may_replace;
 use crate::types::{Replace, Resolved};
 
 /// The pause between two looks at a request.

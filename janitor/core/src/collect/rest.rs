@@ -77,7 +77,7 @@ mod tests {
     }
 
     fn version(died_at: u64) -> Entry {
-        let target = InodeId::new(InodeType::File, ShardId(1), died_at).0;
+        let target = InodeId::new(InodeType::File, ShardId(1), died_at % (1 << 40)).0;
         Entry { target, owned: true, created_at: died_at - 1, died_at, ..Entry::default() }
     }
 
