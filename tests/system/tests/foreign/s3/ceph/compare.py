@@ -6,14 +6,11 @@ from pathlib import Path
 SERVERS = {"eggsfs": "EggsFS", "minio": "MinIO", "garage": "Garage", "seaweedfs": "SeaweedFS"}
 # The first pattern that is found in a test's name and our failure gives the reason.
 REASONS = {
-    "Not yet: uploads by HTML form": r"post_object",
-    "Not yet: lifecycle": r"lifecycle",
-    "Not yet: CORS": r"cors",
-    "Limit: no object lock": r"object.lock",
+    "Limit: lifecycle rules have no dates, and end delete markers only together with old versions": r"lifecycle",
+    "Limit: object lock has no governance mode": r"object.lock",
     "Limit: no server-side encryption": r"encrypt|_sse_|_enc_",
     "Limit: no bucket policies": r"[Pp]olicy",
-    "Not yet: versions": r"PutBucketVersioning",
-    "Limit: no ACLs, which many tests only use to prepare their bucket": r"_acl|Acl|x-amz-acl",
+    "Limit: ACLs give no rights, and many tests use them to prepare their bucket": r"_acl|Acl|ACL|x-amz-acl",
     "Limit: no SigV2": r"_aws2",
     "Limit: a key that ends with a slash is a directory, and has no contents": r"ends with a slash",
     "Limit: an upload must say its length": r"MissingContentLength",
