@@ -66,7 +66,10 @@ fn files_live_in_the_bucket(software: Software) {
             + &up.process().said()
             + &fs::read_to_string(format!("/proc/{}/cmdline", up.process().id())).unwrap()),
     );
-    assert_eq!(eggs_tests::problems(&eggs_tests::json(up.address(), "/api/v1/status")), [""; 0]);
+    // With the short grace of tests, a busy machine is enough to put collection behind for a moment.
+    until("the cluster has no problem", TOO_LONG, || {
+        eggs_tests::problems(&eggs_tests::json(up.address(), "/api/v1/status")).is_empty().then_some(())
+    });
 
     write(&cloud.path("foreign"), "not ours");
     drop(cloud.rclone("copyto foreign :flat/blocks/00000000000000aa").code(0));
