@@ -42,7 +42,8 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
         let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
         usable.iter().for_each(|disk| *domains.entry(&disk.failure_domain).or_default() += 1);
         let needed = (rule.data + rule.parity) as usize;
-        let (layout, class) = (layout_name(rule.data, rule.parity), class_name(class));
+        let layout = layout_name(rule.data, rule.parity);
+        let class = class_name(class);
         if usable.len() < needed {
             let text = format!(
                 "{layout} needs {needed} {class} disks, there are {}: such files can neither be written nor moved to other disks",
