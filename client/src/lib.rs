@@ -90,10 +90,10 @@ pub use contents::writer::FileWriter;
 pub use eggs_client_core::pieces::Limits as PieceLimits;
 #[doc(hidden)]
 pub use eggs_client_core::quota::{Amount, Headroom};
-pub use eggs_proto::pb::VersioningChange;
-pub use eggs_proto::retention::Lifetime;
 #[doc(hidden)]
 pub use eggs_client_core::versions as key_versions;
+pub use eggs_proto::pb::VersioningChange;
+pub use eggs_proto::retention::Lifetime;
 pub use eggs_proto::{InodeId, Time};
 pub use error::{ClientError, Refusal, Result};
 pub use keys::{Key, KeyChange, KeyValue, KeyWatch};

@@ -87,7 +87,12 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
         call.set_header(sum.0.header(), &sum.1);
         call.set_header("x-amz-checksum-type", sum.kind());
     }
-    Ok(PutObjectOutput { e_tag: Some(ETag::Strong(record.etag)), version_id, expiration, ..Default::default() })
+    Ok(PutObjectOutput {
+        e_tag: Some(ETag::Strong(record.etag)),
+        version_id,
+        expiration,
+        ..Default::default()
+    })
 }
 
 pub async fn part(call: &mut Call, input: UploadPartInput) -> S3Result<UploadPartOutput> {
