@@ -163,6 +163,8 @@ fn of_kept(
     world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
     wrong.extend(world.quiet().and_then(|()| repaired::work_off(world)).err());
     wrong.extend(read(world)?);
+    // A read can make a leader log, and its followers must apply that before they are compared.
+    wrong.extend(world.quiet().err());
     Check::Tree.run(wrong, |found| tree::fsck(world, found));
     of_rows(world, wrong)
 }
