@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use eggs_client::{Client, ClientError, Refusal};
 use eggs_proto::{InodeId, Time, pb};
 use eggs_shuckle_core::cuts::SUSPECTING_MAX;
-use eggs_shuckle_core::{Kind, State, safety, summarize};
+use eggs_shuckle_core::{Kind, State, awaits_leader, safety, summarize};
 use eggs_trees::DirectoryPaths;
 use eggs_trees::path::escape;
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
@@ -22,7 +22,7 @@ const SEARCH_MAX: Duration = Duration::from_secs(5);
 const LISTEN_PAUSE: Duration = Duration::from_millis(200);
 
 /// The cluster map. If the leader of the registry was elected a moment ago, this waits until the hosts have sent it heartbeats.
-/// Before that, it cannot know their state.
+/// Before that, it cannot know their state. It also waits for the successors of leaders that have just stepped down.
 pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
     // The map of such a user lacks the problems, so the cluster would look healthy.
     if client.is_limited() {
@@ -37,11 +37,16 @@ pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
     let deadline = tokio::time::Instant::now() + SUSPECTING_MAX.min(client.options().timeout) + LISTEN_PAUSE;
     loop {
         let map = client.cluster_map().await?;
-        if !(map.listening || map.suspects_cut) || tokio::time::Instant::now() >= deadline {
+        let is_early = map.listening || map.suspects_cut || awaits_leaders(&map);
+        if !is_early || tokio::time::Instant::now() >= deadline {
             return Ok(map);
         }
         tokio::time::sleep(LISTEN_PAUSE).await;
     }
+}
+
+fn awaits_leaders(map: &pb::ClusterMapReply) -> bool {
+    map.groups.iter().any(|place| awaits_leader(map, place))
 }
 
 /// Whether all is well inside the cluster. Exports depend on a bucket elsewhere, and so may backups, so no wait includes them.
@@ -69,6 +74,9 @@ async fn check_readiness(client: &Client) -> Result<(pb::ClusterMapReply, bool)>
     let judge = |map: &pb::ClusterMapReply| {
         if is_ready(map) {
             return safety::is_current(map, Time(first.now)).then(|| (map.clone(), true));
+        }
+        if awaits_leaders(map) {
+            return None;
         }
         // New leaders know their counts and hosts a moment later, so these alone are a reason to wait.
         let spans = map.spans.clone().map(|spans| pb::ClusterSpans { shards_unknown: 0, ..spans });

@@ -314,6 +314,13 @@ impl Lead {
     }
 }
 
+/// Whether the leader of a group has stepped down so recently that the heartbeat of its successor may be on its way (RG-13).
+/// Every planned move of a leader passes through this state, so it says nothing about the group's health yet.
+#[doc(hidden)]
+pub fn awaits_leader(map: &pb::ClusterMapReply, place: &pb::GroupPlace) -> bool {
+    !place.alive && Health::fresh(Time(place.last_seen), Time(map.now))
+}
+
 /// The name of a store in messages: `shard store 0x… on host c`.
 pub(crate) fn name(id: StoreId, row: &pb::StoreRow) -> String {
     format!("{} store {id} on host {}", kind_name(row.kind()), row.host)

@@ -428,6 +428,28 @@ fn three_hosts_in_one_process() {
     again.stop();
 }
 
+#[test]
+fn leaders_that_move_do_not_make_the_cluster_unavailable() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let up = Up::start_with(&data, &["--replicas", "3"]);
+    let ctl = up.ctl().with_secret(data.join("secret"));
+    let status = ctl.ok("status --json").json();
+    let hosts = status["shards"]["hosts"].as_array().unwrap();
+    std::thread::scope(|scope| {
+        let moves = scope.spawn(|| {
+            for host in hosts {
+                ctl.run(["shard", "transfer-leader", "0-255", host["host"].as_str().unwrap()]).code(0);
+            }
+        });
+        while !moves.is_finished() {
+            let status = ctl.ok("status --json").json();
+            assert_ne!(status["health"], "unavailable", "{}", status["problems"]);
+        }
+    });
+    up.stop();
+}
+
 /// Each registry of the process has a metric of its own.
 fn one_of_three_registries_leads(up: &Up) {
     until("the metrics name one leader", TOO_LONG, || {

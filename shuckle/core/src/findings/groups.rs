@@ -10,7 +10,7 @@ use pb::StoreKind;
 
 use super::{Finding, NAMED_MAX, Severity, names};
 use crate::backups::{Backups, Place};
-use crate::{Kind, State, View, groups_of};
+use crate::{Kind, State, View, awaits_leader, groups_of};
 
 /// A slow transaction degrades the cluster after this time.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
@@ -97,7 +97,8 @@ fn replicas(view: &View<'_>) -> Vec<Finding> {
         // A group whose majority is still being checked cannot have a leader yet, and `checking` says so.
         let is_checked = |id: u64| view.store(id).is_some_and(|store| store.alive && store.unchecked == 0);
         let checked = voters.iter().filter(|&&id| is_checked(id)).count();
-        if !place.alive && checked > voters.len() / 2 {
+        let is_leaderless = !place.alive && !awaits_leader(view.map, place);
+        if is_leaderless && checked > voters.len() / 2 {
             leaderless.push(group);
         }
         if alive < view.map.replicas as usize {

@@ -142,7 +142,10 @@ const FAULTS: &[Fault] = &[
     }),
     (Kind::LocalAddress, Degraded, "127.0.0.1:1", |map| map.stores[0].address = "127.0.0.1:1".into()),
     (Kind::NotCreated, Unavailable, "shards wait for 3 hosts", |map| map.groups.clear()),
-    (Kind::NoLeader, Unavailable, "no live leader: shard 0", |map| map.groups[0].alive = false),
+    (Kind::NoLeader, Unavailable, "no live leader: shard 0", |map| {
+        map.groups[0].alive = false;
+        map.groups[0].last_seen = 0;
+    }),
     (Kind::NoLeader, Unavailable, "quorum lost", |map| {
         stop(map, "b");
         stop(map, "c");
@@ -394,6 +397,7 @@ fn shards_that_are_being_checked_raise_no_alarm() {
     map.stores[0].unchecked = 9;
     assert_eq!(spare_hosts(&map), 0);
     map.groups[7].alive = false;
+    map.groups[7].last_seen = 0;
     assert!(found(&map, Kind::NoLeader).is_some(), "the other two could elect one");
     map.stores[1].unchecked = 9;
     assert_eq!(found(&map, Kind::NoLeader), None);

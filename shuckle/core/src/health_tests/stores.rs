@@ -87,10 +87,33 @@ fn of_two_leaders_the_later_term_wins() {
     // It steps down: nobody leads until somebody says so.
     registry.ok(&Beat::new(12, StoreShard, "b").op());
     assert_eq!((registry.place(7).leader, registry.place(7).alive), (0, false));
-    assert_eq!(registry.texts(), ["no live leader: shard 7"]);
     registry.ok(&Beat::new(13, StoreShard, "c").led(&[7], 6, &members).op());
     assert_eq!(registry.place(7).leader, 13);
     assert_eq!(registry.logged, 0, "who leads is not logged");
+}
+
+#[test]
+fn a_leader_that_steps_down_is_a_problem_only_if_no_successor_reports() {
+    let members = [11, 12, 13];
+    let others: Vec<u32> = (0..256).filter(|&group| group != 7).collect();
+    for has_successor in [true, false] {
+        let mut registry = Registry::three(Duration::ZERO);
+        registry.ok(&Beat::new(12, StoreShard, "b").led(&[7], 5, &members).op());
+        registry.ok(&Beat::new(12, StoreShard, "b").op());
+        assert!(crate::awaits_leader(&registry.map(), &registry.place(7)));
+        assert_eq!(registry.summary().state, State::Healthy);
+
+        registry.pass(STALE_AFTER);
+        registry.beat_three(&["a", "b", "c"]);
+        registry.ok(&Beat::new(11, StoreShard, "a").led(&others, 1, &members).op());
+        registry.ok(&disks("b:1", (1..=8).map(report).collect()));
+        if has_successor {
+            registry.ok(&Beat::new(13, StoreShard, "c").led(&[7], 6, &members).op());
+        }
+        assert!(!crate::awaits_leader(&registry.map(), &registry.place(7)));
+        let is_named = registry.texts().iter().any(|text| text == "no live leader: shard 7");
+        assert_eq!(is_named, !has_successor);
+    }
 }
 
 #[test]
