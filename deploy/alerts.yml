@@ -111,6 +111,11 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations: { summary: "Since the restore nothing is collected and no lost disk is repaired: `eggsctl gc run` resumes both" }
+      - alert: EggsCollectionPaused
+        expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="collection_paused"}) > 0
+        for: 24h
+        labels: { severity: warning }
+        annotations: { summary: "For a day nothing was collected and nothing has expired: `eggsctl gc run` ends the pause" }
       - alert: EggsQuotaNearlyFull
         expr: max by (eggsfs_cluster) (eggs_shuckle_quotas_nearly_full) > 0
         for: 5m
@@ -161,6 +166,11 @@ groups:
         for: 30m
         labels: { severity: warning }
         annotations: { summary: "An export keeps failing: `eggsctl export ls` says why" }
+      - alert: EggsExpiryFails
+        expr: sum by (eggsfs_cluster) (increase(eggs_janitor_expiry_failures_total[1h])) > 0
+        for: 2h
+        labels: { severity: warning }
+        annotations: { summary: "Files that have expired are not deleted: the janitor's log says why" }
 
   # The series of an error begins with its first occurrence, which increase() does not see. The part with `unless` does.
   - name: eggsfs-clients

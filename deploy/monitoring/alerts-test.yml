@@ -275,6 +275,26 @@ tests:
       - { alertname: EggsExportFails, eval_time: 40m }
   - interval: 1m
     input_series:
+      - { series: 'eggs_janitor_expiry_failures_total', values: 0x9 1+1x130 }
+    alert_rule_test:
+      - { alertname: EggsExpiryFails, eval_time: 129m }
+      - alertname: EggsExpiryFails
+        eval_time: 130m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "Files that have expired are not deleted: the janitor's log says why" }
+  - interval: 1m
+    input_series:
+      - { series: 'eggs_shuckle_findings{finding="collection_paused"}', values: 0x9 1x1450 }
+    alert_rule_test:
+      - { alertname: EggsCollectionPaused, eval_time: 1449m }
+      - alertname: EggsCollectionPaused
+        eval_time: 1450m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "For a day nothing was collected and nothing has expired: `eggsctl gc run` ends the pause" }
+  - interval: 1m
+    input_series:
       - { series: 'eggs_shuckle_mounts{state="alive"}', values: 3x30 }
       - { series: 'eggs_shuckle_mounts{state="away"}', values: 0x9 2x20 }
     alert_rule_test:

@@ -48,7 +48,7 @@ pub enum Ended {
 }
 
 /// Counters that alert rules and the dashboard use. They start at 0, because Prometheus sees no rise in the first value of a series.
-const WATCHED_COUNTERS: [&str; 10] = [
+const WATCHED_COUNTERS: [&str; 11] = [
     "eggs_janitor_repaired_bytes_total",
     "eggs_janitor_scrubbed_bytes_total",
     "eggs_janitor_collected_bytes_total",
@@ -59,6 +59,7 @@ const WATCHED_COUNTERS: [&str; 10] = [
     "eggs_janitor_bucket_failures_total",
     "eggs_janitor_exported_bytes_total",
     "eggs_janitor_export_failures_total",
+    "eggs_janitor_expiry_failures_total",
 ];
 
 /// The janitor. [`Service::run`] runs all of it.
