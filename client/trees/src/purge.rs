@@ -101,7 +101,8 @@ impl Trees {
             let (run, mut purged) = (Run::new(self), Purged::default());
             let result = purge(&run, path, options, &mut purged).await;
             if !options.dry_run && purged.files + purged.directories + purged.names > 0 {
-                let summary = format!("{path} (files: {}, bytes: {})", purged.files, purged.bytes);
+                let locks = if options.break_locks { ", with --break-locks" } else { "" };
+                let summary = format!("{path} (files: {}, bytes: {}{locks})", purged.files, purged.bytes);
                 self.client.note_unless_recorded("purge", &summary).await;
             }
             run.finish(result, purged)

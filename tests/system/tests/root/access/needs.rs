@@ -536,6 +536,8 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     );
     let with_secret = ctl.with_secret(up.data().join("secret"));
     assert_eq!(with_secret.ok("purge --yes --break-locks --json /").json()["spared"], json!({}));
+    let names_the_override = || with_secret.ok("events --audit").text().contains("with --break-locks");
+    until("the audit log has the purge", TOO_LONG, || names_the_override().then_some(()));
     for cell in &cells {
         assert!(runtime.block_on(cell.deaths(&client)).is_empty(), "{}", cell.work);
     }
