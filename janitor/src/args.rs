@@ -9,8 +9,7 @@ use eggs_janitor_core::scrub::PERIOD_MIN;
 
 /// Repairs, checks, balances and cleans up an EggsFS cluster
 ///
-/// Run one on every host, all with the same settings. They share repair, scrub and balancing, and one of them does the
-/// rest. If a janitor goes down, the others take over.
+/// Run one on every host, all with the same settings. They share the work, and if a janitor goes down, the others take over.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "eggs-janitor", version)]
 #[command(mut_arg("listen", |arg| arg.required(false).default_value("127.0.0.1:5005")))]

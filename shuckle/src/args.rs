@@ -14,8 +14,8 @@ pub struct FoundingArgs {
     /// first one creates the cluster once all others answer, and the others join it. Not needed at later starts
     #[arg(long, value_name = "HOST:PORT,…", value_parser = advertised_address, value_delimiter = ',')]
     pub peers: Vec<String>,
-    /// How many hosts have a copy of all metadata: 1, 3 or 5. This is decided when the cluster is created, and stays
-    /// [default: 3 with three --peers or more, else 1]
+    /// How many hosts have a copy of all metadata: 1, 3 or 5. This counts only when the cluster is created;
+    /// `eggsctl shard set-replicas` raises it later [default: 3 with three --peers or more, else 1]
     #[arg(long, value_name = "COUNT", value_parser = replicas)]
     replicas: Option<u32>,
     /// The cluster exists. So if this host has lost its data and knows no other, it refuses to start, and creates no second one

@@ -34,7 +34,7 @@ enum GcCommand {
     Status(GcStatus),
     /// Look for what is due now, instead of waiting for the next regular scan. This also ends a pause, such as that after a restore
     Run(GcRun),
-    /// Remove nothing until `gc run`
+    /// Remove nothing, and let nothing expire, until `gc run`
     Pause(SecretArgs),
 }
 

@@ -21,8 +21,8 @@ use crate::{prompt, restoring};
 /// Bring back a cluster whose metadata is lost, from the backups on its disks or in a bucket
 ///
 /// Stop what is left of the cluster, and give all its disks that are on this machine, its bucket, or both. Everything comes back as of
-/// one instant: files, history, snapshots, policies, quotas, users and grants. The result is a new cluster of one host, which takes over
-/// the disks and the bucket. The old one can never use them again.
+/// one instant: files, history, versions, snapshots, object locks, policies, quotas, users and grants. The result is a new cluster of one
+/// host, which takes over the disks and the bucket. The old one can never use them again.
 ///
 /// It first checks the whole backup, and prints what it will do. Without --yes it then asks, or ends if there is no terminal. If it is
 /// interrupted, run it again. A bucket needs its credentials and EGGS_BUCKET_KEY in the environment.

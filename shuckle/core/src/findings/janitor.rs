@@ -144,7 +144,7 @@ fn collection(map: &pb::ClusterMapReply) -> Option<Finding> {
     }
     if map.collection_paused {
         let command = "eggsctl gc run";
-        let text = "garbage collection is paused: deleted files keep using space until it is resumed";
+        let text = "garbage collection is paused: deleted files keep using space, and no file expires";
         let advice = format!("it was paused with `eggsctl gc pause`; `{command}` resumes it");
         return Some(
             Finding::new(Kind::CollectionPaused, Severity::Note, text, advice).with_command(command),
