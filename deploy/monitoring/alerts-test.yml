@@ -275,11 +275,23 @@ tests:
       - { alertname: EggsExportFails, eval_time: 40m }
   - interval: 1m
     input_series:
-      - { series: 'eggs_janitor_expiry_failures_total', values: 0x9 1+1x130 }
+      - { series: 'eggs_shuckle_shards{state="stale"}', values: 0x9 5x20 }
+      - { series: 'eggs_shuckle_health', values: 0x19 2x10 }
     alert_rule_test:
-      - { alertname: EggsExpiryFails, eval_time: 129m }
+      - { alertname: EggsLeadersUnstable, eval_time: 11m }
+      - alertname: EggsLeadersUnstable
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: "Shards keep losing their leaders: look for a slow disk or network" }
+      - { alertname: EggsLeadersUnstable, eval_time: 25m }
+  - interval: 1m
+    input_series:
+      - { series: 'eggs_janitor_expiry_failures_total', values: 0x9 1+1x250 }
+    alert_rule_test:
+      - { alertname: EggsExpiryFails, eval_time: 249m }
       - alertname: EggsExpiryFails
-        eval_time: 130m
+        eval_time: 250m
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations: { summary: "Files that have expired are not deleted: the janitor's log says why" }
@@ -292,7 +304,7 @@ tests:
         eval_time: 1450m
         exp_alerts:
           - exp_labels: { severity: warning }
-            exp_annotations: { summary: "For a day nothing was collected and nothing has expired: `eggsctl gc run` ends the pause" }
+            exp_annotations: { summary: "Collection and expiry have been paused for a day: `eggsctl gc run` ends the pause" }
   - interval: 1m
     input_series:
       - { series: 'eggs_shuckle_mounts{state="alive"}', values: 3x30 }

@@ -4,6 +4,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::time::{Duration, Instant};
 
 use eggs_client::{Client, ClientError, Refusal};
+use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::{InodeId, Time, pb};
 use eggs_shuckle_core::cuts::SUSPECTING_MAX;
 use eggs_shuckle_core::{Kind, State, awaits_leader, safety, summarize};
@@ -36,9 +37,10 @@ pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
     }
     let deadline = tokio::time::Instant::now() + SUSPECTING_MAX.min(client.options().timeout) + LISTEN_PAUSE;
     loop {
-        let map = client.cluster_map().await?;
+        let mut map = client.cluster_map().await?;
         let is_early = map.listening || map.suspects_cut || awaits_leaders(&map);
         if !is_early || tokio::time::Instant::now() >= deadline {
+            stop_awaiting_leaders(&mut map);
             return Ok(map);
         }
         tokio::time::sleep(LISTEN_PAUSE).await;
@@ -47,6 +49,14 @@ pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
 
 fn awaits_leaders(map: &pb::ClusterMapReply) -> bool {
     map.groups.iter().any(|place| awaits_leader(map, place))
+}
+
+/// Makes groups without a leader a finding, however recent their last one is. Leaders that keep changing must not look healthy.
+fn stop_awaiting_leaders(map: &mut pb::ClusterMapReply) {
+    let stale = map.now.saturating_sub(u64::try_from(STALE_AFTER.as_nanos()).unwrap_or(u64::MAX));
+    for place in map.groups.iter_mut().filter(|place| !place.alive) {
+        place.last_seen = place.last_seen.min(stale);
+    }
 }
 
 /// Whether all is well inside the cluster. Exports depend on a bucket elsewhere, and so may backups, so no wait includes them.
@@ -135,4 +145,24 @@ pub async fn old_policies(client: &Client, map: &pb::ClusterMapReply) -> Vec<Str
         });
     }
     paths
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_that_is_no_longer_awaited_is_a_problem() {
+        let mut map = eggs_report_fixture::map();
+        map.groups[7].alive = false;
+        map.groups[7].last_seen = map.now;
+        let is_named = |map: &pb::ClusterMapReply| {
+            summarize(map).reasons.iter().any(|reason| reason.kind == Kind::NoLeader)
+        };
+        assert!(awaits_leaders(&map));
+        assert!(!is_named(&map));
+        stop_awaiting_leaders(&mut map);
+        assert!(!awaits_leaders(&map));
+        assert!(is_named(&map));
+    }
 }

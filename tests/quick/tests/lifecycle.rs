@@ -435,18 +435,15 @@ fn leaders_that_move_do_not_make_the_cluster_unavailable() {
     let up = Up::start_with(&data, &["--replicas", "3"]);
     let ctl = up.ctl().with_secret(data.join("secret"));
     let status = ctl.ok("status --json").json();
-    let hosts = status["shards"]["hosts"].as_array().unwrap();
-    std::thread::scope(|scope| {
-        let moves = scope.spawn(|| {
-            for host in hosts {
-                ctl.run(["shard", "transfer-leader", "0-255", host["host"].as_str().unwrap()]).code(0);
+    for host in status["shards"]["hosts"].as_array().unwrap() {
+        let transfer = ["shard", "transfer-leader", "0-255", host["host"].as_str().unwrap()];
+        std::thread::scope(|scope| {
+            let moving = scope.spawn(|| ctl.run(transfer).code(0));
+            while !moving.is_finished() {
+                ctl.ok("status --check");
             }
         });
-        while !moves.is_finished() {
-            let status = ctl.ok("status --json").json();
-            assert_ne!(status["health"], "unavailable", "{}", status["problems"]);
-        }
-    });
+    }
     up.stop();
 }
 
