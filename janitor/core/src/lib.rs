@@ -45,7 +45,8 @@
 //!   work may wait or be done twice, and nothing else. A collection job ends only when janitors have been through all shards
 //!   since it began.
 //! - **JA-16** Expiry unlinks a name only if it still leads to the inode that was due. The janitor reads the entry, the policy and the way
-//!   from the root in the seconds before. It deletes nothing while collection is paused, or in the copy of a follower.
+//!   from the root in the seconds before. It deletes nothing while collection is paused, or in the copy of a follower, and
+//!   no file that a client has reported as open.
 //!
 //! Spans move to buckets, and trees are exported there:
 //!

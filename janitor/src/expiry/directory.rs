@@ -14,6 +14,7 @@ use eggs_proto::retention::ALL_TIME;
 use eggs_proto::settings::FOLLOWER_KEY;
 use eggs_proto::{InodeId, Time, pb};
 use eggs_s3_core::key::UPLOADS;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{Round, expiry_of};
 use crate::aging::{Found, Look, WHOLE_INTERVALS, is_gone};
@@ -21,6 +22,8 @@ use crate::context::PAGE;
 
 /// An older listing deletes nothing. An unlink does not notice that its file was touched, or that its directory was moved.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(10);
+/// Files that are asked at the same time whether they are open.
+const STATS_AT_ONCE: usize = 32;
 
 /// Whether the files of a directory may expire now.
 enum Standing {
@@ -56,6 +59,7 @@ impl Round<'_> {
             look.below.extend(below.map(|entry| entry.target));
             let page = page.into_iter().map(|entry| to_wire(entry, &listing)).collect();
             let candidates = self.due_among(page, Time::ZERO, age_ns, &mut agenda);
+            let candidates = self.without_open(candidates, &mut agenda).await?;
             if candidates.is_empty() {
                 continue;
             }
@@ -95,6 +99,26 @@ impl Round<'_> {
             }
         }
         due
+    }
+
+    /// Leaves the files that a program has open to a later round. A log may be quiet for long, and a database may write only its journal.
+    async fn without_open(
+        &self,
+        due: Vec<(pb::Entry, InodeId)>,
+        agenda: &mut Agenda,
+    ) -> Result<Vec<(pb::Entry, InodeId)>, ClientError> {
+        let context = self.context;
+        let stats = Vec::from_iter(due.iter().map(|&(_, inode)| context.upkeep.attributes_of(inode)));
+        let files: Vec<_> = stream::iter(stats).buffered(STATS_AT_ONCE).try_collect().await?;
+        let now = context.now();
+        let mut closed = Vec::new();
+        for ((entry, expected), file) in due.into_iter().zip(files) {
+            match file.is_some_and(|file| file.in_use_until > now.0) {
+                true => agenda.note(now, &entry.name),
+                false => closed.push((entry, expected)),
+            }
+        }
+        Ok(closed)
     }
 
     /// Reads the policy before the way. So a directory that moves in between counts as just placed.

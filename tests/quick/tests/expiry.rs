@@ -20,7 +20,7 @@ const SPARED: [&str; 6] = [
 ];
 
 async fn make_files(client: &Client) {
-    for path in SPARED.into_iter().chain(["/t/f", "/t/plain/f", "/enters/sub/f"]) {
+    for path in SPARED.into_iter().chain(["/t/f", "/t/used", "/t/plain/f", "/enters/sub/f"]) {
         client.mkdir_all(path.rsplit_once('/').unwrap().0).await.unwrap();
         client.make(path).file("contents").await.unwrap();
     }
@@ -54,6 +54,9 @@ fn files_expire_by_the_time_since_they_got_their_paths() {
     ctl.ok("policy set /t/kept expire=never");
     ctl.ok("policy set /waits expire=1s");
 
+    let in_use = client.use_file(runtime.block_on(client.resolve("/t/used")).unwrap());
+    runtime.block_on(in_use.report());
+
     ctl.ok("gc pause");
     ctl.ok("policy set /t expire=2s --now");
     let overdue_at = client.now().saturating_add(AGE + Duration::from_millis(500));
@@ -78,9 +81,12 @@ fn files_expire_by_the_time_since_they_got_their_paths() {
         let death = runtime.block_on(client.death_of(path, Time::ZERO)).unwrap();
         assert!(death.died_at.since(came_at) >= AGE, "{path}");
     }
-    for path in SPARED.into_iter().chain(["/t/open"]) {
+    for path in SPARED.into_iter().chain(["/t/open", "/t/used"]) {
         assert!(exists(&path.replace("/t/leaves", "/left")), "{path}");
     }
+
+    drop(in_use);
+    until("the closed file expires", TOO_LONG, || (!exists("/t/used")).then_some(()));
 
     // A tree that loses its own policy gets that of the tree above.
     ctl.ok("policy unset /t/kept expire --now");
