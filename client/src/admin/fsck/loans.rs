@@ -150,7 +150,8 @@ impl<'a> LoanCheck<'a> {
         for (&shard, &unsure_since) in &self.unsure {
             let trust = write_op::Op::TrustLoans(pb::TrustLoans { unsure_since });
             if !self.is_whole || if_allowed(self.upkeep.write(shard, trust).await)?.is_none() {
-                let message = "purged files keep their space until an admin's fsck has checked all loans";
+                let message = "purged files keep their space until the janitor or an admin's fsck has checked all loans; \
+                               while anything is locked, that fsck needs the cluster secret";
                 report.add("recovered".to_owned(), "/".to_owned(), message.to_owned());
                 return Ok(self.counts);
             }
