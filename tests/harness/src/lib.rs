@@ -96,17 +96,19 @@ pub fn sized(variable: &str, usual: u64) -> u64 {
     }
 }
 
-/// All files below a folder.
+/// All files below a folder. A running program may remove the folders in it meanwhile.
 ///
 /// # Panics
 /// When it cannot be read.
-pub fn files_below(folder: &std::path::Path) -> Vec<PathBuf> {
+pub fn files_below(top: &std::path::Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut waiting = vec![folder.to_owned()];
+    let mut waiting = vec![top.to_owned()];
     while let Some(folder) = waiting.pop() {
-        for entry in
-            std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
-        {
+        let entries = match std::fs::read_dir(&folder) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound && folder != top => continue,
+            entries => entries.unwrap_or_else(|error| panic!("{}: {error}", folder.display())),
+        };
+        for entry in entries {
             let path = entry.expect("entry").path();
             if path.is_dir() && !path.is_symlink() { waiting.push(path) } else { found.push(path) }
         }
