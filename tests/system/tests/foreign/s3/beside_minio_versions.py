@@ -133,10 +133,11 @@ class Versions(Run):
         self.drop_version(key, self.one_of(version, self.versions[key][-1]), self.one_of("delete_object", "delete_objects"))
 
     def drop_version(self, key, version, operation):
-        if operation == "delete_object":
+        # While versioning is on, MinIO's `delete_object` leaves the marker `null`.
+        if operation == "delete_object" and version != Version(NULL, is_marker=True):
             answers = self.send(operation, Key=key, VersionId=version.ids)
         else:
-            answers = self.send(operation, Delete=tuple({"Objects": [{"Key": key, "VersionId": id}]} for id in version.ids))
+            answers = self.send("delete_objects", Delete=tuple({"Objects": [{"Key": key, "VersionId": id}]} for id in version.ids))
         if all(fields["Status"] < 300 for fields in answers):
             self.versions[key].remove(version)
             self.dropped.append((key, version))
