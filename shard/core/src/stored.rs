@@ -20,6 +20,7 @@ pub(crate) fn list_files<T: Table + ?Sized>(
     let mut reply = pb::ListFilesReply::default();
     let from = after(&schema::file_key(InodeId(op.after_file)));
     let to = schema::file_key(InodeId::new(InodeType::Symlink, ShardId(0), 0));
+    let uncopied_since = op.uncopied_since.map(|since| uncopied::recorded_since(view, since)).transpose()?;
     let mut rows = 0;
     scan(view, &from, &to, |key, value| {
         reply.more = reply.files.len() == limit || rows >= uncopied::ROWS_MAX;
@@ -28,7 +29,7 @@ pub(crate) fn list_files<T: Table + ?Sized>(
         }
         let Some(Key::File(file)) = Key::parse(key) else { return Err(not_a_key()) };
         let row: pb::FileRow = schema::decode(value.clone())?;
-        if let Some(since) = op.uncopied_since {
+        if let Some(since) = uncopied_since {
             reply.looked_at = file.0;
             rows += 1;
             if !uncopied::is_listed(view, (file, &row), since, &mut rows)? {

@@ -7,12 +7,19 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, pb};
 
-use crate::context::{Context, Stop};
+use crate::context::{Context, Stop, read_meta};
 use crate::read::file_row;
 use crate::schema::{self, ShardTable};
 
 /// Rows of files and spans that one page reads, so that it takes a few milliseconds.
 pub(crate) const ROWS_MAX: usize = 4096;
+
+/// `since`, or 0 if the rows may not show all changes from then on. They do only from level 4, which a shard gets later than its cluster.
+pub(crate) fn recorded_since<T: Table + ?Sized>(view: &T, since: u64) -> Result<u64, Stop> {
+    let meta = read_meta(view)?;
+    let is_recorded = meta.level >= LEVEL_NEEDS && since > meta.expiries_since;
+    Ok(if is_recorded { since } else { 0 })
+}
 
 /// Whether a file was published or has got other spans at `since` or later, and has a span that is only on disks. It counts the spans
 /// that it reads in `rows`.

@@ -467,6 +467,22 @@ fn scrubs_are_recorded() {
 }
 
 #[test]
+fn a_backup_finds_the_files_of_a_shard_that_gets_its_level_late() {
+    let mut shard = Shard::default();
+    let began = shard.now;
+    let file = shard.put_blocks("f", 1000);
+    let listed = |shard: &Shard, since| {
+        let op = pb::ListFiles { after_file: 0, limit: 0, uncopied_since: Some(since) };
+        let Reply::ListFiles(reply) = shard.read(Read::ListFiles(op)) else { panic!("another reply") };
+        Vec::from_iter(reply.files.iter().map(|listed| listed.file))
+    };
+    assert_eq!(listed(&shard, began), [file]);
+    shard.raise();
+    assert_eq!(listed(&shard, began), [file]);
+    assert!(listed(&shard, u64::MAX).is_empty());
+}
+
+#[test]
 fn many_are_opened_at_once() {
     let mut shard = Shard::default();
     let file = shard.put_blocks("f", 1000);
