@@ -100,6 +100,7 @@ fn bytes(path: &Path, below: &[u8]) -> Vec<u8> {
 impl Client {
     /// Puts a finished directory or file in the place of another one, at one instant, and removes the old one. If nothing is at
     /// `destination`, this is a move. The old one dies under the name of `staging` with `.replaced-by-publish` after it.
+    /// A file under the policy `versioning` dies under its own name, and stays a version.
     ///
     /// What is set on a directory stays at its path: quota, policies, grants, snapshots, exports, access keys, keys and mounts. A policy
     /// that the new directory has itself wins, and files stay stored as they were written. Nothing is published if the new tree exceeds a
@@ -134,6 +135,7 @@ impl Client {
                 let old = self.found(destination).await?;
                 let since = old.as_ref().map(|old| old.created_at);
                 let new = self.found(staging).await?.ok_or(PublishError::NotStaged { since })?;
+                let becomes_version = old.as_ref().is_some_and(|old| becomes_version(old, &new));
                 let placed = match &old {
                     None => self.rename(staging, destination, Replace::Refuse).await.map(|_| Vec::new()),
                     Some(old) => {
@@ -144,8 +146,12 @@ impl Client {
                         if old.inode.is_directory() {
                             check_may_replace(&old.policies, &what)?;
                         }
-                        self.note(new.inode, old.inode).await.map_err(|error| error.on(&paths.0))?;
-                        self.take_place((&paths.1, old), (&paths.0, &new)).await
+                        if becomes_version {
+                            self.rename(staging, destination, Replace::File).await.map(|_| Vec::new())
+                        } else {
+                            self.note(new.inode, old.inode).await.map_err(|error| error.on(&paths.0))?;
+                            self.take_place((&paths.1, old), (&paths.0, &new)).await
+                        }
                     }
                 };
                 match placed {
@@ -156,7 +162,7 @@ impl Client {
                         let has_moved_versions = old.as_ref().is_some_and(has_versioning);
                         let old = old.map(|old| old.inode);
                         let at = self.named_at(destination, inode).await;
-                        let not_removed = match old {
+                        let not_removed = match old.filter(|_| !becomes_version) {
                             Some(old) => self.remove_old(staging, &replaced, old).await.err(),
                             None => None,
                         };
@@ -312,6 +318,11 @@ fn check(new: &Resolved, old: &Resolved) -> Result<(), PublishError> {
         return Err(PublishError::NotDirectory);
     }
     Ok(())
+}
+
+/// Whether `old` is a file that must die under its own name, so that it stays a version of that key.
+fn becomes_version(old: &Resolved, new: &Resolved) -> bool {
+    old.inode.is_file() && !new.inode.is_directory() && Versioned::of(&old.policies).is_some()
 }
 
 fn has_versioning(old: &Resolved) -> bool {

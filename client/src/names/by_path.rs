@@ -174,6 +174,22 @@ impl Client {
         })
     }
 
+    /// The policies that apply to the dead entries of a directory. One that was removed inherits from its last parent.
+    pub(crate) fn policies_of_history(&self, directory: InodeId) -> BoxFuture<'_, Result<Policies>> {
+        Box::pin(async move {
+            let mut inherited = policy::Inherited::by(directory);
+            while let Some(here) = inherited.missing() {
+                let metadata = self.stat_inode(here).await?;
+                let parent = match metadata.parent.filter(|parent| !parent.is_null()) {
+                    Some(parent) => parent,
+                    None => self.last_parent(here).await?,
+                };
+                inherited.add(&metadata.policies.unwrap_or_default(), parent);
+            }
+            Ok(inherited.policies)
+        })
+    }
+
     /// The directory a path's last name is in, and that name.
     pub(crate) fn parent_of<'a>(&'a self, path: &'a [u8]) -> BoxFuture<'a, Result<(Directory, Bytes)>> {
         Box::pin(async move {

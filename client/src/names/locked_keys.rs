@@ -1,6 +1,6 @@
 //! Under the policy `object-lock`, versions stay at their keys (ADR 0081).
 //!
-//! A directory takes all its versions along, and no server knows whether one of them is locked. So every move and `publish` asks here.
+//! A directory takes all its versions along, and no server knows whether one of them is locked. So every move, undelete and `publish` asks here.
 
 use eggs_proto::names::MOVING;
 use eggs_proto::retention::Lifetime;
@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
-use crate::types::{ListOptions, Policies};
+use crate::types::{Death, ListOptions, Policies};
 
 /// What is about to lose its name.
 #[derive(Clone, Copy)]
@@ -55,17 +55,43 @@ impl Client {
         Ok(())
     }
 
+    /// Refuses to undelete a directory elsewhere, if it could not be moved there either.
+    #[doc(hidden)]
+    pub fn check_may_undelete<'a>(
+        &'a self,
+        death: &'a Death,
+        directory: InodeId,
+        name: &'a [u8],
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if !death.target.is_directory() {
+                return Ok(());
+            }
+            let Some(policies) = self.versioned_elsewhere(death, directory, name).await? else {
+                return Ok(());
+            };
+            if has_object_lock(&policies) && self.has_dead_entries(death.target).await? {
+                let rule = "below the policy object-lock, a directory that had entries can be undeleted only at its own path";
+                return Err(refusal(rule, &String::from_utf8_lossy(&death.name)));
+            }
+            Ok(())
+        })
+    }
+
+    async fn has_dead_entries(&self, directory: InodeId) -> Result<bool> {
+        let first = ListOptions { dead: true, page: 1, ..ListOptions::default() };
+        Ok(self.list_inode(directory, first).with_markers().next().await?.is_some())
+    }
+
     fn is_pinned(&self, parent: InodeId, directory: InodeId) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             // The policy may be only the directory's own, which moves with it.
             if !has_object_lock(self.directory_inode(parent).await?.policies()) {
                 return Ok(false);
             }
-            let first = |dead| ListOptions { dead, page: 1, ..ListOptions::default() };
+            let mut living = self.list_inode(directory, ListOptions { page: 1, ..ListOptions::default() });
             // In this order, an entry that dies meanwhile is still found.
-            let mut living = self.list_inode(directory, first(false));
-            let mut dead = self.list_inode(directory, first(true)).with_markers();
-            Ok(living.next().await?.is_some() || dead.next().await?.is_some())
+            Ok(living.next().await?.is_some() || self.has_dead_entries(directory).await?)
         })
     }
 }

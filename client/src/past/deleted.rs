@@ -160,10 +160,13 @@ impl Client {
     ///
     /// # Errors
     /// `NotOwned`: it was moved away, or undeleted since. `Exists`: the name is taken. `NotFound`: it was
-    /// purged, or `directory` itself was removed.
+    /// purged, or `directory` itself was removed. `PermissionDenied`: it would take locked versions away from their paths.
     pub async fn undelete(&self, death: &Death, directory: InodeId, name: impl AsRef<[u8]>) -> Result<Time> {
         let what = String::from_utf8_lossy(name.as_ref()).into_owned();
         let new_name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
+        self.check_may_undelete(death, directory, &new_name)
+            .await
+            .map_err(|error| not_there(error, &what))?;
         let quotas = self.quotas_above(directory).await?;
         let _claim = self.admit_undelete(&quotas, death.target, (directory, &new_name)).await?;
         let undeleted = if death.directory == directory && !death.target.is_directory() {

@@ -1,6 +1,7 @@
 //! The past: deleted names, versions, snapshots, and how long these are kept.
 
 pub(crate) mod deleted;
+mod elsewhere;
 pub(crate) mod key_deletion;
 pub(crate) mod key_place;
 pub(crate) mod key_versions;

@@ -24,7 +24,7 @@ options! {
     pub struct UndeleteOptions {
         /// Restores what had the path at this instant, instead of what was deleted last.
         at: Time,
-        /// Restores it under exactly this path.
+        /// Restores it under exactly this path. Under the policy `versioning`, a file without hard links is copied there.
         to: Option<ClusterPath>,
         /// Restores the directory with this inode to the path, wherever it was deleted. Excludes [`at`](Self::at) and [`to`](Self::to).
         inode: Option<InodeId>,
@@ -249,8 +249,7 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
         }
         true => None,
     };
-    tree.one(&death, &node).await?;
-    Ok((inode, contents))
+    Ok((tree.one(&death, &node).await?, contents))
 }
 
 /// Why nothing of that path is found now.

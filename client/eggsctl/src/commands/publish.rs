@@ -20,7 +20,8 @@ use crate::output::{JsonPath, json_time};
 ///
 /// What is set on a directory stays at its path: quota, policies, grants, snapshots, exports, access keys and keys. A policy
 /// that the new directory has itself wins. The old tree is removed under the
-/// name STAGING.replaced-by-publish, and can be restored. If there is no DST yet, STAGING is moved there.
+/// name STAGING.replaced-by-publish, and can be restored. Under the policy versioning, an old file becomes a version of DST
+/// instead. If there is no DST yet, STAGING is moved there.
 ///
 /// The exit code is 0 only if what was at STAGING has been published. If the command was interrupted, run it again: it
 /// removes what is left of the old tree, and if STAGING is gone, it says since when DST has been there.

@@ -32,7 +32,7 @@ use crate::progress;
 pub struct Undelete {
     #[command(flatten)]
     at: AtArg,
-    /// Restore it under exactly this name
+    /// Restore it under exactly this name. Under the policy versioning, a file without hard links is copied there
     #[arg(long, value_name = "NEWPATH", value_parser = crate::args::path())]
     to: Option<ClusterPath>,
     /// Restore the directory with this inode to PATH, wherever it was deleted

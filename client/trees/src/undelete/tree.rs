@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use eggs_client::{ClientError, Death, Entry, ListOptions, Metadata, Refusal};
+use eggs_client::{ClientError, Death, Entry, ListOptions, Metadata, Refusal, Replace};
 use eggs_proto::names::ANCHORED;
 use eggs_proto::settings::Setting;
 use eggs_proto::{InodeId, Time};
@@ -22,6 +22,7 @@ use crate::copy::CopyTree;
 use crate::error::unless_missing;
 use crate::remove::remove_tree;
 use crate::run::Run;
+use crate::transfer::Transfer;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Hint, Removed, Result, TreePath};
 
@@ -60,6 +61,18 @@ impl Node {
         self.path.name().unwrap_or_default()
     }
 
+    /// What a copier needs to make a copy at this place.
+    fn entry(&self, metadata: Metadata) -> Entry {
+        Entry {
+            name: Bytes::copy_from_slice(self.name()),
+            target: self.inode,
+            created_at: Time::ZERO,
+            died_at: None,
+            owned: true,
+            metadata: Some(metadata),
+        }
+    }
+
     /// The former place of something that died in this directory.
     fn below(&self, death: &Death) -> Node {
         Node { directory: self.inode, inode: death.target, path: self.path.join(&death.name) }
@@ -94,7 +107,7 @@ impl UndeleteTree {
             for node in now {
                 let death = here.deaths.remove(&node.inode).or_else(|| elsewhere.deaths.remove(&node.inode));
                 let back = match death {
-                    Some(death) => self.one(&death, &node).await.map(|()| Some(node)),
+                    Some(death) => self.one(&death, &node).await.map(|_| Some(node)),
                     None => {
                         let lives = here.living.get(&node.inode);
                         let named = self.elsewhere(&node, lives.or(elsewhere.living.get(&node.inode))).await;
@@ -115,8 +128,11 @@ impl UndeleteTree {
         if broken { Err(Error::incomplete()) } else { Ok(()) }
     }
 
-    /// Undoes a death, under the name that the entry had.
-    pub(super) async fn one(&self, death: &Death, node: &Node) -> Result {
+    /// Undoes a death, under the name that the entry had. Returns what has that name now.
+    pub(super) async fn one(&self, death: &Death, node: &Node) -> Result<InodeId> {
+        if self.is_version_elsewhere(death, node).await? {
+            return Box::pin(self.copy_version(node)).await;
+        }
         let undeleted = match self.undelete(death, node).await {
             Err(error) if error.is_exists() && self.replace => {
                 self.remove(node).await?;
@@ -125,15 +141,46 @@ impl UndeleteTree {
             undeleted => undeleted,
         };
         undeleted.about(&node.path)?;
-        self.is_back(node)
+        self.is_back(node)?;
+        Ok(node.inode)
+    }
+
+    async fn is_version_elsewhere(&self, death: &Death, node: &Node) -> Result<bool> {
+        // A copy of a hard link would not be that link.
+        if !death.target.is_file() || death.target.is_link() {
+            return Ok(false);
+        }
+        let policies = self.run.client().versioned_elsewhere(death, node.directory, node.name()).await;
+        Ok(policies.about(&node.path)?.is_some())
+    }
+
+    /// Gives the path a copy of a deleted file, which stays a version of its own key. Returns the copy.
+    async fn copy_version(&self, node: &Node) -> Result<InodeId> {
+        let client = self.run.client();
+        let metadata = client.stat_inode(node.inode).await.about(&node.path)?;
+        match self.look(node).await {
+            Err(error) if error.is_exists() && self.replace => self.remove(node).await?,
+            looked => looked.about(&node.path)?,
+        }
+        let mut copy = node.inode;
+        if !self.dry_run {
+            let into = client.directory_inode(node.directory).await.about(&node.path)?;
+            let copier = CopyTree::exact(Transfer::new(&self.run), &client.at(Time::ZERO), Replace::Refuse);
+            Arc::new(copier).copy_into(into.clone(), node.entry(metadata), node.path.clone()).await?;
+            copy = into.lookup(node.name()).await.about(&node.path)?.inode;
+        }
+        self.is_back(node)?;
+        Ok(copy)
     }
 
     /// A dry run only looks.
     async fn undelete(&self, death: &Death, node: &Node) -> eggs_client::Result<()> {
-        match self.dry_run {
-            true => self.look(node).await,
-            false => self.run.client().undelete(death, node.directory, node.name()).await.map(drop),
+        let client = self.run.client();
+        if self.dry_run {
+            client.check_may_undelete(death, node.directory, node.name()).await?;
+            return self.look(node).await;
         }
+        client.undelete(death, node.directory, node.name()).await.map(drop)
     }
 
     fn is_back(&self, node: &Node) -> Result {
@@ -222,16 +269,8 @@ impl UndeleteTree {
             }
             self.remove(node).await?;
         }
-        let entry = Entry {
-            name: Bytes::copy_from_slice(node.name()),
-            target: node.inode,
-            created_at: Time::ZERO,
-            died_at: None,
-            owned: true,
-            metadata: Some(metadata),
-        };
         if !self.dry_run {
-            copier.copy_into(into, entry, node.path.clone()).await?;
+            copier.copy_into(into, node.entry(metadata), node.path.clone()).await?;
         } else if !self.replace {
             self.look(node).await.about(&node.path)?;
         }
@@ -274,7 +313,7 @@ impl UndeleteTree {
             let place = node.below(death);
             let back = match undeleted {
                 Ok(()) => self.is_back(&place),
-                Err(error) if error.is_exists() && self.replace => self.one(death, &place).await,
+                Err(error) if error.is_exists() && self.replace => self.one(death, &place).await.map(drop),
                 Err(error) => Err(Error::of(&place.path, error)),
             };
             match back {

@@ -117,6 +117,39 @@ def test_no_directory_takes_a_locked_version_from_its_key(vault):
     assert vault.get_object(**version)["Body"].read() == b"locked"
 
 
+def test_no_undelete_takes_a_locked_version_from_its_key(vault):
+    top, outside = f"/{vault.name}", f"/{vault.name}-outside"
+    version = {"Key": "d/e/a", "VersionId": vault.put("d/e/a", b"locked", **LOCK)["VersionId"]}
+    inner = json.loads(eggsctl(f"stat --json {top}/d/e"))["inode"]
+    eggsctl(f"rm -r {top}/d")
+    for words in (
+        f"undelete -r {top}/d --to {outside}",
+        f"undelete --dry-run {top}/d --to {top}/other",
+        f"undelete -r --inode {inner} {outside}",
+    ):
+        assert "policy object-lock" in refusal_of(words), words
+    eggsctl(f"mkdir {top}/d")
+    eggsctl(f"undelete -r --inode {inner} {top}/d/e")
+    assert vault.get_object(**version)["Body"].read() == b"locked"
+
+
+@pytest.mark.parametrize("lock", [{}, LOCK])
+def test_a_version_stays_when_its_file_is_restored_elsewhere_or_published_over(vault, lock):
+    path, outside = f"/{vault.name}/f", f"/{vault.name}-outside"
+    contents = [b"published over", os.urandom(300_000)]
+    ids = [vault.put("f", contents[0], **lock)["VersionId"]]
+    eggsctl(f"put - {outside}", b"published")
+    eggsctl(f"publish {outside} {path}")
+    assert vault.get_object(Key="f")["Body"].read() == b"published"
+
+    ids.append(vault.put("f", contents[1], **lock)["VersionId"])
+    vault.delete_object(Key="f")
+    eggsctl(f"undelete {path} --to {outside}")
+    assert eggsctl(f"cat {outside}") == contents[1]
+    assert "exists" in refusal_of(f"undelete {path} --to {outside}")
+    assert [vault.get_object(Key="f", VersionId=id)["Body"].read() for id in ids] == contents
+
+
 def test_every_kind_of_upload_gets_the_default_retention(vault):
     configuration = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 2}}}
     admin().put_object_lock_configuration(Bucket=vault.name, ObjectLockConfiguration=configuration)
