@@ -121,6 +121,9 @@ class Versions(Run):
 
     def delete(self):
         key, _ = self.any_object()
+        # While versioning is suspended, MinIO does not move an older marker `null` to the top.
+        if (marker := Version(NULL, is_marker=True)) in self.versions[key]:
+            self.drop_version(key, marker, "delete_objects")
         if self.one_of(False, True):
             ids = [fields.get("VersionId") for fields in self.send("delete_object", Key=key)]
         else:
