@@ -44,6 +44,18 @@ def drop(bucket, versions):
     assert "Errors" not in answer
 
 
+def test_the_marker_null_moves_to_the_top_and_is_deleted_by_its_id(versioned):
+    """The comparison with MinIO leaves out both requests."""
+    for contents in b"1", b"2":
+        versioned.put("k", contents)
+        versioned.put_bucket_versioning(VersioningConfiguration={"Status": "Suspended"})
+        versioned.delete_object(Key="k")
+        versioned.put_bucket_versioning(VersioningConfiguration={"Status": "Enabled"})
+    assert listed(versioned) == [("k", None), ("k", b"2"), ("k", b"1")]
+    versioned.delete_object(Key="k", VersionId="null")
+    assert listed(versioned) == [("k", b"2"), ("k", b"1")]
+
+
 def test_a_mount_saves_versions_and_rm_r_leaves_them(versioned):
     top = Path("mount", versioned.name)
     until(top.exists)
