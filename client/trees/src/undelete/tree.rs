@@ -159,18 +159,29 @@ impl UndeleteTree {
         let client = self.run.client();
         let metadata = client.stat_inode(node.inode).await.about(&node.path)?;
         match self.look(node).await {
-            Err(error) if error.is_exists() && self.replace => self.remove(node).await?,
+            Err(error) if error.is_exists() && self.replace => self.make_way_for_copy(node).await?,
             looked => looked.about(&node.path)?,
         }
         let mut copy = node.inode;
         if !self.dry_run {
             let into = client.directory_inode(node.directory).await.about(&node.path)?;
-            let copier = CopyTree::exact(Transfer::new(&self.run), &client.at(Time::ZERO), Replace::Refuse);
+            let replace = if self.replace { Replace::File } else { Replace::Refuse };
+            let copier = CopyTree::exact(Transfer::new(&self.run), &client.at(Time::ZERO), replace);
             Arc::new(copier).copy_into(into.clone(), node.entry(metadata), node.path.clone()).await?;
             copy = into.lookup(node.name()).await.about(&node.path)?.inode;
         }
         self.is_back(node)?;
         Ok(copy)
+    }
+
+    /// Removes only a directory. A file stays until the copy replaces it, so a copy that fails deletes nothing.
+    async fn make_way_for_copy(&self, node: &Node) -> Result {
+        let directory = self.run.client().names_in(node.directory, "").about(&node.path)?;
+        let there = directory.lookup(node.name()).await.about(&node.path)?;
+        if there.inode.is_directory() {
+            return self.remove(node).await;
+        }
+        self.run.report(Event::Displaced { path: &node.path, inode: node.inode })
     }
 
     /// A dry run only looks.

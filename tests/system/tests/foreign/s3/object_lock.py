@@ -147,6 +147,13 @@ def test_a_version_stays_when_its_file_is_restored_elsewhere_or_published_over(v
     eggsctl(f"undelete {path} --to {outside}")
     assert eggsctl(f"cat {outside}") == contents[1]
     assert "exists" in refusal_of(f"undelete {path} --to {outside}")
+
+    eggsctl(f"mkdir {outside}-small")
+    eggsctl(f"put - {outside}-small/f", b"in the way")
+    eggsctl(f"quota set {outside}-small --bytes 100K")
+    assert "quota" in refusal_of(f"undelete --replace {path} --to {outside}-small/f")
+    assert eggsctl(f"cat {outside}-small/f") == b"in the way"
+    eggsctl(f"undelete --replace {path} --to {outside}")
     assert [vault.get_object(Key="f", VersionId=id)["Body"].read() for id in ids] == contents
 
 
