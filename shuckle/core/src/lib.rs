@@ -36,7 +36,7 @@
 //! - **RG-12** A store that was replaced by another one of its kind and host is forgotten with its last replica. No
 //!   other store is forgotten.
 //! - **RG-13** If two stores claim to lead a group, the one with the higher term counts. A group whose leader has
-//!   stepped down is a problem only when no store has claimed it for five seconds.
+//!   stepped down is reported as leaderless only when no store has claimed it for five seconds.
 //! - **RG-14** Without force, people cannot ask for fewer replicas than the cluster should have, for two replicas on
 //!   one host, for a new replica on a store that is away or drained, or for changes of a group without a live quorum.
 //!   Even with force, unknown stores and those of another kind cannot become members.
