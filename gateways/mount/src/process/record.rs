@@ -5,6 +5,9 @@
 //!
 //! The file is named `PID-DEVICE`, since copies of a mount have its device number, but other paths. Beside it is a socket, at which
 //! `umount` asks a process that goes on for such copies, and a file with the mount's warnings.
+//!
+//! The kernel gives a device number to the next mount at once, while the process of the former one may still store files. So a new record
+//! removes the others of its number.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -104,6 +107,7 @@ impl Record {
         let mountpoint = mountpoint.to_owned();
         let record = Record { path, mountpoint, file, written: Mutex::default() };
         record.write(0, 0, None, "")?;
+        remove_all_of(&folder, device);
         std::fs::rename(&new, &record.path)?;
         Ok(record)
     }
@@ -160,6 +164,18 @@ fn remove(record: &Path) {
     let _ = std::fs::remove_file(record);
 }
 
+/// An `umount` that waits for one of these processes has its record open, and is not disturbed.
+fn remove_all_of(folder: &Path, device: &str) {
+    let paths = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| device_of(path) == Some(device)).for_each(|path| remove(&path));
+}
+
+/// `None` for a record of version 0.2.0.
+fn device_of(record: &Path) -> Option<&str> {
+    let (_, device) = record.file_name()?.to_str()?.split_once('-')?;
+    Some(device)
+}
+
 /// Whether the process that had locked a record has ended.
 fn is_free(record: &File) -> io::Result<bool> {
     match record.try_lock_shared() {
@@ -197,9 +213,9 @@ impl Running {
 
     /// Whether it has made this mount, or the one of which this is a copy.
     pub fn serves(&self, mounted: &Mounted) -> bool {
-        match self.path.file_name().and_then(|name| name.to_str()?.split_once('-')) {
-            Some((_, device)) => device == mounted.device(),
-            // Of version 0.2.0.
+        match device_of(&self.path) {
+            // A guard has no process, and so no record that would have removed this one.
+            Some(device) => device == mounted.device() && !mounted.is_guard(),
             None => self.mountpoint == mounted.mountpoint,
         }
     }

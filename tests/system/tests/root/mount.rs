@@ -4,6 +4,7 @@ mod acls;
 mod cache;
 mod costs;
 mod crowd;
+mod device_numbers;
 mod ends;
 mod following;
 mod guarded;

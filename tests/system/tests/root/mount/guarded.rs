@@ -12,10 +12,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::names;
 
 /// A mountpoint, which is made removable at the end.
-struct Place(PathBuf);
+pub(super) struct Place(pub PathBuf);
 
 impl Place {
-    fn mount(&self, ctl: &Ctl) -> Process {
+    pub fn mount(&self, ctl: &Ctl) -> Process {
         let mut command =
             ctl.command(["mount", "--foreground", "--keep-mounted", "--no-holds", "--cache-dir"]);
         Process::spawn("mount", command.arg(self.0.with_extension("cache")).arg(&self.0))
