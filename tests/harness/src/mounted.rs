@@ -50,9 +50,9 @@ impl Watchdog {
     fn over_for(mountpoint: &Path, limit: Duration) -> Watchdog {
         let connection = Path::new(CONNECTIONS).join(minor_number(mountpoint).expect("a mount"));
         if !connection.exists() {
-            // A sandbox may not have it.
-            let mounted = Command::new("mount").args(["-t", "fusectl", "fusectl", CONNECTIONS]).status();
-            assert!(mounted.is_ok_and(|status| status.success()), "no way to cut mounts off");
+            // A sandbox may not have it. The command fails if another test was faster.
+            let mounted = Command::new("mount").args(["-t", "fusectl", "fusectl", CONNECTIONS]).output();
+            assert!(is_mounted(Path::new(CONNECTIONS)), "no way to cut mounts off: {mounted:?}");
         }
         Watchdog::start(connection, limit)
     }
