@@ -29,6 +29,14 @@ spec:
           for: 30s
           labels: { severity: critical }
           annotations: { summary: "Some names, or all data, cannot be reached" }
+        # The health ignores a change of leaders that takes under five seconds, however often it happens.
+        - alert: EggsLeadersUnstable
+          expr: |
+            max by (eggsfs_cluster) (eggs_shuckle_shards{state="stale"}) > 0
+            and max by (eggsfs_cluster) (eggs_shuckle_health) < 2
+          for: 2m
+          labels: { severity: critical }
+          annotations: { summary: "Shards keep losing their leaders: look for a slow disk or network" }
         - alert: EggsRegistryWithoutLeader
           expr: |
             count by (eggsfs_cluster) (up{eggsfs_cluster!=""}) unless count by (eggsfs_cluster) (eggs_shuckle_health)
@@ -123,6 +131,11 @@ spec:
           for: 1h
           labels: { severity: warning }
           annotations: { summary: "Since the restore nothing is collected and no lost disk is repaired: `eggsctl gc run` resumes both" }
+        - alert: EggsCollectionPaused
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="collection_paused"}) > 0
+          for: 24h
+          labels: { severity: warning }
+          annotations: { summary: "Collection and expiry have been paused for a day: `eggsctl gc run` ends the pause" }
         - alert: EggsQuotaNearlyFull
           expr: max by (eggsfs_cluster) (eggs_shuckle_quotas_nearly_full) > 0
           for: 5m
@@ -173,6 +186,11 @@ spec:
           for: 30m
           labels: { severity: warning }
           annotations: { summary: "An export keeps failing: `eggsctl export ls` says why" }
+        - alert: EggsExpiryFails
+          expr: sum by (eggsfs_cluster) (increase(eggs_janitor_expiry_failures_total[3h])) > 0
+          for: 4h
+          labels: { severity: warning }
+          annotations: { summary: "Files that have expired are not deleted: the janitor's log says why" }
   
     # The series of an error begins with its first occurrence, which increase() does not see. The part with `unless` does.
     - name: eggsfs-clients
