@@ -47,6 +47,12 @@ impl Mounted {
         &self.device
     }
 
+    /// Whether it belongs to the connection that got this device number. A guard never does, but may get the number after that has ended.
+    #[doc(hidden)]
+    pub fn is_of_connection(&self, device: &str) -> bool {
+        self.device == device && !self.is_guard()
+    }
+
     /// Whether systemd mounts something there as soon as a program looks.
     pub(crate) fn is_automount(&self) -> bool {
         self.kind == "autofs"

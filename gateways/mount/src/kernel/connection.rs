@@ -83,7 +83,7 @@ impl Connection {
 
     /// Whether the mount at a place has its device number.
     pub fn is_at(&self, mountpoint: &Path) -> bool {
-        Mounted::at(mountpoint).ok().flatten().is_some_and(|mounted| mounted.device() == self.number)
+        Mounted::at(mountpoint).ok().flatten().is_some_and(|mounted| mounted.is_of_connection(&self.number))
     }
 
     /// Whether the kernel has requests that no process has read.

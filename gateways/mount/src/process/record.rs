@@ -7,7 +7,7 @@
 //! `umount` asks a process that goes on for such copies, and a file with the mount's warnings.
 //!
 //! The kernel gives a device number to the next mount at once, while the process of the former one may still store files. So a new record
-//! removes the others of its number.
+//! removes the others of its number. It does not reach those of other users, or of containers with their own `/run`.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -214,8 +214,7 @@ impl Running {
     /// Whether it has made this mount, or the one of which this is a copy.
     pub fn serves(&self, mounted: &Mounted) -> bool {
         match device_of(&self.path) {
-            // A guard has no process, and so no record that would have removed this one.
-            Some(device) => device == mounted.device() && !mounted.is_guard(),
+            Some(device) => mounted.is_of_connection(device),
             None => self.mountpoint == mounted.mountpoint,
         }
     }
