@@ -20,5 +20,5 @@ pub mod tx;
 
 pub use machine::{Machine, Outcome};
 pub use memory::MemoryTable;
-pub use table::{Batch, Row, Table, TableError};
+pub use table::{Batch, ByRef, Row, Table, TableError};
 pub use tx::Tx;

@@ -26,6 +26,22 @@ pub trait Table {
     fn page(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, TableError>;
 }
 
+/// Makes a `&dyn Table` of a reference to any table, as `&ByRef(table)`. Rust cannot coerce one that may be unsized.
+///
+/// Cores work on `dyn Table`, so that they are compiled once. Their functions that were released with a type parameter keep it, and use this.
+#[derive(Debug)]
+pub struct ByRef<'a, T: ?Sized>(pub &'a T);
+
+impl<T: Table + ?Sized> Table for ByRef<'_, T> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
+        self.0.get(key)
+    }
+
+    fn page(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, TableError> {
+        self.0.page(from, to, limit)
+    }
+}
+
 /// First byte of the keys of sessions and clock. A machine's own keys begin with an ASCII letter.
 pub const RESERVED: u8 = 0x00;
 

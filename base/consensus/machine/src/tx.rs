@@ -7,7 +7,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::hash::StateHash;
-use crate::table::{Batch, Row, Table, TableError, page_under};
+use crate::table::{Batch, ByRef, Row, Table, TableError, page_under};
 
 /// A transaction on a table. It reads its own writes, and nothing reaches the table until [`Tx::finish`]
 /// turns it into a batch.
@@ -34,6 +34,18 @@ impl<'a, T: Table + ?Sized> Tx<'a, T> {
     /// `hash` is the current state hash of `table`.
     pub fn new(table: &'a T, hash: StateHash) -> Self {
         Tx { table, writes: BTreeMap::new(), reads: RefCell::default(), hash }
+    }
+
+    /// Runs `work` on this transaction without the type of its table, so that what it calls is compiled once for all tables.
+    pub fn with_dyn<R>(&mut self, work: impl FnOnce(&mut Tx<'_>) -> R) -> R {
+        let table: &dyn Table = &ByRef(self.table);
+        let writes = std::mem::take(&mut self.writes);
+        let reads = std::mem::take(&mut self.reads);
+        let mut tx = Tx { table, writes, reads, hash: self.hash };
+        let result = work(&mut tx);
+        self.writes = tx.writes;
+        self.reads = tx.reads;
+        result
     }
 
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), TableError> {
