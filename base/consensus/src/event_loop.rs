@@ -11,17 +11,17 @@ use eggs_consensus_core::{
 };
 use eggs_daemon::clock::wall;
 use eggs_daemon::watchdog::Pulse;
-use eggs_machine::Machine;
 use eggs_machine::group::{self, Applied as GroupApplied};
 use eggs_proto::StoreId;
 
+use crate::any_machine::AnyEffect;
+use crate::event::Event;
 use crate::handle::{Applied, Call, ConsensusError, LogReader, Message, Write, WriteAnswer};
 use crate::idle::IdleState;
 use crate::inbox::{Mail, Notices};
 use crate::labels::TurnMetrics;
 use crate::open::{FileReplicas, Opened, finish_start};
 use crate::reads::Reading;
-use crate::runner::Event;
 use crate::shared::Shared;
 use crate::space::Space;
 use crate::transport::Outbox;
@@ -43,6 +43,9 @@ const INSTALL_PAUSE: Duration = Duration::from_millis(5);
 const HAND_OVER_MAX: Duration = Duration::from_millis(1000);
 /// Time between updates of the metrics that are not updated as they change.
 const GAUGES_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Passes an event on to the service.
+pub(crate) type OnEvent = Box<dyn FnMut(Event<AnyEffect>) + Send>;
 
 /// What the thread does next.
 pub(crate) enum Next {
@@ -69,12 +72,13 @@ pub(crate) struct HalfTurn {
 }
 
 /// The way from the workers back to the thread. `None` stands for a job that has panicked.
-type JobResults<E> = (mpsc::Sender<Option<FinishedJob<E>>>, mpsc::Receiver<Option<FinishedJob<E>>>);
+type JobResults =
+    (mpsc::Sender<Option<FinishedJob<AnyEffect>>>, mpsc::Receiver<Option<FinishedJob<AnyEffect>>>);
 
 /// What the consensus thread owns.
-pub(crate) struct EventLoop<M: Machine, F> {
+pub(crate) struct EventLoop {
     name: &'static str,
-    replicas: FileReplicas<M>,
+    replicas: FileReplicas,
     shared: Arc<Shared>,
     outbox: Outbox,
     started: Instant,
@@ -86,7 +90,7 @@ pub(crate) struct EventLoop<M: Machine, F> {
     bulk: bulk::Bulk<Write>,
     /// Requests for groups that do not serve yet.
     early: Vec<(GroupId, Message)>,
-    job_results: JobResults<M::Effect>,
+    job_results: JobResults,
     waiting: BTreeMap<ProposalId, Proposed>,
     proposed_bytes: usize,
     reads: Reads<Box<dyn Reading>>,
@@ -94,7 +98,7 @@ pub(crate) struct EventLoop<M: Machine, F> {
     led: BTreeSet<GroupId>,
     /// Stores whose queue had no room for something.
     unsent: BTreeSet<StoreId>,
-    on_event: F,
+    on_event: OnEvent,
     space: log_space::LogSpace,
     metrics: TurnMetrics,
     gauges_at: Option<Instant>,
@@ -104,17 +108,13 @@ pub(crate) struct EventLoop<M: Machine, F> {
     stop_at: Option<Instant>,
 }
 
-impl<M, F> EventLoop<M, F>
-where
-    M: Machine<Effect: Send> + Send + 'static,
-    F: FnMut(Event<M::Effect>),
-{
+impl EventLoop {
     pub(crate) fn new(
-        mut replicas: FileReplicas<M>,
+        mut replicas: FileReplicas,
         space: &Arc<Space>,
         shared: Arc<Shared>,
         runtime: tokio::runtime::Handle,
-        on_event: F,
+        on_event: OnEvent,
     ) -> Self {
         replicas.use_jobs(SHORT_RUN_BYTES);
         shared.set_unchecked(replicas.starting());
@@ -155,11 +155,7 @@ where
 
     /// Waits until there is something to do. Meanwhile callers may read ([`IdleState`]). `None` would mean that another
     /// thread has taken the state, which none does.
-    pub(crate) fn wait(
-        mut self: Box<Self>,
-        idle: &IdleState<M, F>,
-        pulse: &Pulse,
-    ) -> Option<(Box<Self>, Notices)> {
+    pub(crate) fn wait(mut self: Box<Self>, idle: &IdleState, pulse: &Pulse) -> Option<(Box<Self>, Notices)> {
         let (until, shared) = (self.wait_until(), Arc::clone(&self.shared));
         let mut requests = std::mem::take(&mut self.requests);
         idle.leave(self);
@@ -185,11 +181,7 @@ where
     }
 
     /// Writes the log. Meanwhile callers may read, as during a [wait](EventLoop::wait).
-    pub(crate) fn write_log(
-        self: Box<Self>,
-        turn: &mut HalfTurn,
-        idle: &IdleState<M, F>,
-    ) -> Option<Box<Self>> {
+    pub(crate) fn write_log(self: Box<Self>, turn: &mut HalfTurn, idle: &IdleState) -> Option<Box<Self>> {
         if !turn.begun.has_writes() {
             return Some(self);
         }
@@ -254,7 +246,7 @@ where
     /// Drops the replicas as a crash would, and goes on with those that `open` returns (CS-8). Callers that wait ask again.
     pub(crate) fn reopen<E>(
         mut self: Box<Self>,
-        open: impl FnOnce() -> Result<Opened<M>, E>,
+        open: impl FnOnce() -> Result<Opened, E>,
     ) -> Result<Box<Self>, E> {
         self.begin(self.replicas.groups().map(|group| (group, Role::Follower { leader: None })).collect());
         self.refuse_all(&ConsensusError::NotLeader { leader: None });
@@ -285,7 +277,7 @@ where
     }
 
     /// Whether the bulk writes of a group must wait: for its state to be written, or for its followers.
-    fn is_behind(replicas: &FileReplicas<M>, group: GroupId) -> bool {
+    fn is_behind(replicas: &FileReplicas, group: GroupId) -> bool {
         replicas.state().is_behind(group) || replicas.holds_bulk_writes(group)
     }
 
@@ -400,7 +392,7 @@ where
 
     /// Passes on the results of half a turn. Roles come first: a new leader learns from the state what to do,
     /// and a store that does not lead has nothing to do.
-    fn tell(&mut self, turn: Turn<M::Effect>) {
+    fn tell(&mut self, turn: Turn<AnyEffect>) {
         let changed: BTreeSet<GroupId> = turn.roles.iter().map(|&(group, _)| group).collect();
         for (group, role) in turn.roles {
             self.role(group, role);
@@ -444,7 +436,7 @@ where
     /// Takes in the clocks of the groups. A command's time can be later than the clock was when it was
     /// proposed, because those before it in the turn used up time too. The caller must not get the answer
     /// with an earlier time.
-    fn catch_up(&self, answers: &[Answer<M::Effect>]) -> Result<(), GroupError> {
+    fn catch_up(&self, answers: &[Answer<AnyEffect>]) -> Result<(), GroupError> {
         for run in answers.chunk_by(|a, b| a.group == b.group) {
             let group = run[0].group;
             let Some(view) = self.replicas.local_view(group) else { continue };
@@ -454,7 +446,7 @@ where
         Ok(())
     }
 
-    fn answer(&mut self, answer: Answer<M::Effect>, tell: bool) {
+    fn answer(&mut self, answer: Answer<AnyEffect>, tell: bool) {
         let result = match answer.applied {
             GroupApplied::Ran(outcome) => {
                 if tell && !outcome.effects.is_empty() {

@@ -3,28 +3,26 @@
 //! A brief read then runs on the thread that asks for it. To wake the consensus thread, and to be woken by it, would
 //! take several times as long as the read.
 
-use eggs_machine::Machine;
 use parking_lot::Mutex;
 
 use crate::event_loop::EventLoop;
 use crate::handle::Message;
-use crate::runner::Event;
 
 /// Empty while the thread is awake. A read that panics changes nothing, so the state stays good.
-pub(crate) struct IdleState<M: Machine, F>(Mutex<Option<Box<EventLoop<M, F>>>>);
+pub(crate) struct IdleState(Mutex<Option<Box<EventLoop>>>);
 
-impl<M: Machine, F> IdleState<M, F> {
+impl IdleState {
     pub(crate) fn new() -> Self {
         IdleState(Mutex::new(None))
     }
 
     /// The thread is about to wait.
-    pub(crate) fn leave(&self, event_loop: Box<EventLoop<M, F>>) {
+    pub(crate) fn leave(&self, event_loop: Box<EventLoop>) {
         *self.0.lock() = Some(event_loop);
     }
 
     /// The thread is awake again. Waits for the read that is running.
-    pub(crate) fn take(&self) -> Option<Box<EventLoop<M, F>>> {
+    pub(crate) fn take(&self) -> Option<Box<EventLoop>> {
         self.0.lock().take()
     }
 }
@@ -35,11 +33,7 @@ pub(crate) trait ReadWhileIdle: Send + Sync {
     fn read(&self, request: Message) -> Result<bool, Message>;
 }
 
-impl<M, F> ReadWhileIdle for IdleState<M, F>
-where
-    M: Machine<Effect: Send> + Send + 'static,
-    F: FnMut(Event<M::Effect>) + Send,
-{
+impl ReadWhileIdle for IdleState {
     fn read(&self, request: Message) -> Result<bool, Message> {
         match self.0.try_lock().as_deref_mut() {
             Some(Some(event_loop)) => Ok(event_loop.read_while_idle(request)),

@@ -40,6 +40,8 @@
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
+mod any_machine;
+mod event;
 mod event_loop;
 mod handle;
 mod idle;
@@ -64,12 +66,13 @@ mod transport;
 mod workers;
 
 pub use eggs_consensus_core::{Fate, GroupId, GroupStatus, Membership, Progress, Role, Survivor};
+pub use event::Event;
 pub use handle::{Applied, ConsensusError, Handle, Views};
 pub use kept::Kept;
 pub use log_files::is_log_damaged;
 pub use new_store::{AddedRows, NewStore};
 pub use open::Options;
-pub use runner::{Event, Runner, spawn};
+pub use runner::{Runner, spawn};
 pub use survivors::{Alone, survivors};
 pub use transport::{PeerHandler, peer_streams};
 pub use workers::set_memory;

@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use eggs_consensus_core::{GroupId, LogStore, Now, Replicas, ReplicasOptions, Role, StorageError};
 use eggs_daemon::clock::wall;
-use eggs_machine::{Machine, Table, group};
+use eggs_machine::{Table, group};
 use eggs_proto::StoreId;
 use parking_lot::Mutex;
 
 use self::cause::{is_full, is_refusal};
+use crate::any_machine::AnyMachine;
 use crate::handle::{ConsensusError, Look};
 use crate::kept::Kept;
 use crate::labels::Labels;
@@ -34,13 +35,13 @@ const WORKERS_PAUSE: Duration = Duration::from_micros(500);
 /// See [`suspect`].
 const SUSPECT: &str = "state.suspect";
 
-pub(crate) type FileReplicas<M> = Replicas<M, LogFiles, SledState, SnapshotFiles>;
+pub(crate) type FileReplicas = Replicas<AnyMachine, LogFiles, SledState, SnapshotFiles>;
 /// The replicas of a store, and the roles that their groups got while they were opened.
-pub(crate) type Opened<M> = (FileReplicas<M>, Vec<(GroupId, Role)>);
+pub(crate) type Opened = (FileReplicas, Vec<(GroupId, Role)>);
 /// The machine of a group, or `None` if this store never has such groups.
-pub(crate) type MachineOf<M> = Arc<Mutex<dyn Fn(GroupId) -> Option<M> + Send>>;
+pub(crate) type MachineOf = Arc<Mutex<dyn Fn(GroupId) -> Option<AnyMachine> + Send>>;
 
-impl<M: Machine> Look for FileReplicas<M> {
+impl Look for FileReplicas {
     fn led(&self, group: GroupId) -> Option<&dyn Table> {
         self.view(group).map(|table| table as &dyn Table)
     }
@@ -74,22 +75,22 @@ pub struct Options {
     pub snapshot_bytes_per_second: u64,
 }
 
-pub(crate) fn machine<M>(machine_of: &MachineOf<M>, group: GroupId) -> Option<M> {
+pub(crate) fn machine(machine_of: &MachineOf, group: GroupId) -> Option<AnyMachine> {
     machine_of.lock()(group)
 }
 
 /// What every opening of a store needs.
-pub(crate) struct Opener<M> {
+pub(crate) struct Opener {
     pub(crate) options: Options,
-    pub(crate) machine_of: MachineOf<M>,
+    pub(crate) machine_of: MachineOf,
     pub(crate) space: Arc<Space>,
     pub(crate) wake: Wake,
 }
 
-impl<M: Machine + 'static> Opener<M> {
+impl Opener {
     /// Opens the log and the snapshots. The groups of a small store serve when this returns, and those of a large one start in its
     /// turns. `rebuild`: the state is removed and rebuilt, to make room.
-    pub(crate) fn open(&self, rebuild: bool) -> Result<Opened<M>, ConsensusError> {
+    pub(crate) fn open(&self, rebuild: bool) -> Result<Opened, ConsensusError> {
         let (directory, space) = (&self.options.directory, &self.space);
         hook_panics();
         state_files::make_room(space);
@@ -119,7 +120,7 @@ impl<M: Machine + 'static> Opener<M> {
     }
 
     /// `readable`: everything that was written before can be read back ([`last_run`]).
-    fn open_stores(&self, readable: bool, rebuild: bool) -> Result<Opened<M>, StorageError> {
+    fn open_stores(&self, readable: bool, rebuild: bool) -> Result<Opened, StorageError> {
         let Options { name, ref directory, store, lease, snapshot_bytes_per_second } = self.options;
         let seed = getrandom::u64().map_err(|error| StorageError::new(format!("no entropy: {error}")))?;
         if !readable {
@@ -160,7 +161,7 @@ impl<M: Machine + 'static> Opener<M> {
 }
 
 /// Runs turns until all groups serve. Returns the roles that they got.
-fn start_all<M: Machine>(replicas: &mut FileReplicas<M>) -> Result<Vec<(GroupId, Role)>, StorageError> {
+fn start_all(replicas: &mut FileReplicas) -> Result<Vec<(GroupId, Role)>, StorageError> {
     let mut roles = Vec::new();
     while replicas.starting() > 0 || replicas.has_entries() {
         replicas.state_mut().work(Instant::now())?;
@@ -175,7 +176,7 @@ fn start_all<M: Machine>(replicas: &mut FileReplicas<M>) -> Result<Vec<(GroupId,
 }
 
 /// Removes the files that were kept until all groups were found to be whole without them.
-pub(crate) fn finish_start<M: Machine>(replicas: &FileReplicas<M>, directory: &Path, name: &str) {
+pub(crate) fn finish_start(replicas: &FileReplicas, directory: &Path, name: &str) {
     if !replicas.rebuilt().is_empty() {
         tracing::warn!(
             host = name,
@@ -226,10 +227,7 @@ pub(crate) fn failed(error: StorageError) -> ConsensusError {
 }
 
 /// Sets the process's clock no earlier than that of any group.
-pub(crate) fn raise_clock<M: Machine>(
-    replicas: &FileReplicas<M>,
-    shared: &Shared,
-) -> Result<(), ConsensusError> {
+pub(crate) fn raise_clock(replicas: &FileReplicas, shared: &Shared) -> Result<(), ConsensusError> {
     for view in replicas.groups().filter_map(|id| replicas.local_view(id)) {
         let time = group::clock(view).map_err(|error| ConsensusError::Storage(error.to_string()))?;
         shared.clock.raise(time);

@@ -11,7 +11,9 @@ use eggs_machine::Machine;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::event_loop::{EventLoop, Next};
+use crate::any_machine::{AnyMachine, typed};
+use crate::event::Event;
+use crate::event_loop::{EventLoop, Next, OnEvent};
 use crate::handle::{ConsensusError, Handle};
 use crate::idle::IdleState;
 use crate::last_run;
@@ -24,16 +26,6 @@ use crate::space::Space;
 const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
 /// A store whose state is damaged again this soon after it was rebuilt ends.
 const HEAL_INTERVAL: Duration = Duration::from_secs(600);
-
-/// The events of a store's groups, in order.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event<E> {
-    /// What applied commands ask for, only for groups that are led here. The effects for a new leader begin
-    /// after the event of its role.
-    Effects(GroupId, Vec<E>),
-    /// A replica's role has changed.
-    Role(GroupId, Role),
-}
 
 /// Owns the consensus thread.
 pub struct Runner {
@@ -60,13 +52,22 @@ impl fmt::Debug for Runner {
 pub fn spawn<M>(
     options: &Options,
     machine_of: impl Fn(GroupId) -> Option<M> + Send + 'static,
-    on_event: impl FnMut(Event<M::Effect>) + Send + 'static,
+    mut on_event: impl FnMut(Event<M::Effect>) + Send + 'static,
 ) -> Result<(Handle, Runner), ConsensusError>
 where
     M: Machine<Effect: Send> + Send + 'static,
 {
+    let machine_of = move |group| machine_of(group).map(AnyMachine::new);
+    let on_event = move |event| on_event(typed(event));
+    spawn_any(options, Arc::new(Mutex::new(machine_of)), Box::new(on_event))
+}
+
+fn spawn_any(
+    options: &Options,
+    machine_of: MachineOf,
+    on_event: OnEvent,
+) -> Result<(Handle, Runner), ConsensusError> {
     let runtime = tokio::runtime::Handle::current();
-    let machine_of: MachineOf<M> = Arc::new(Mutex::new(machine_of));
     let name = options.name;
     let space = Space::new(&options.directory);
     let knows = {
@@ -105,17 +106,13 @@ where
 }
 
 /// What the consensus thread does.
-fn run<M, F>(
-    mut event_loop: Box<EventLoop<M, F>>,
-    idle: &IdleState<M, F>,
+fn run(
+    mut event_loop: Box<EventLoop>,
+    idle: &IdleState,
     roles: Vec<(GroupId, Role)>,
     space: &Space,
-    open: impl Fn(bool) -> Result<Opened<M>, ConsensusError>,
-) -> Result<(), GroupError>
-where
-    M: Machine<Effect: Send> + Send + 'static,
-    F: FnMut(Event<M::Effect>) + Send,
-{
+    open: impl Fn(bool) -> Result<Opened, ConsensusError>,
+) -> Result<(), GroupError> {
     let distrust = |error: &GroupError| {
         last_run::write_failed(&space.directory);
         if error.error.is_damage() {
@@ -169,10 +166,7 @@ where
 
 /// Opens in a thread that reads no other log ([`log_files`](crate::log_files)), because the caller's thread
 /// may open many.
-fn open_apart<M: Machine<Effect: Send> + Send + 'static>(
-    opener: &Opener<M>,
-    rebuild: bool,
-) -> Result<Opened<M>, ConsensusError> {
+fn open_apart(opener: &Opener, rebuild: bool) -> Result<Opened, ConsensusError> {
     std::thread::scope(|scope| {
         let opening = std::thread::Builder::new()
             .name(format!("{}-open", opener.options.name))

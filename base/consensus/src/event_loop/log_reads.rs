@@ -2,21 +2,15 @@
 
 use eggs_consensus_core::log_reads::LogAnswer;
 use eggs_consensus_core::{GroupError, GroupId, ProposeError};
-use eggs_machine::Machine;
 use eggs_proto::pb;
 
 use super::EventLoop;
 use crate::handle::LogReader;
-use crate::runner::Event;
 
 /// One for each place, so that all of them keep up with long turns.
 const ANSWERS_PER_TURN: usize = 4;
 
-impl<M, F> EventLoop<M, F>
-where
-    M: Machine<Effect: Send> + Send + 'static,
-    F: FnMut(Event<M::Effect>),
-{
+impl EventLoop {
     pub(super) fn read_log(&mut self, group: GroupId, op: pb::ReadLog, reader: LogReader) {
         let now = self.now();
         match self.replicas.read_log(group, op, now) {

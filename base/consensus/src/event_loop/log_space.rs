@@ -15,7 +15,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use eggs_consensus_core::space::{Freeing, Remedy};
-use eggs_machine::Machine;
 
 use crate::open::FileReplicas;
 use crate::space::{Space, bytes_below};
@@ -60,12 +59,12 @@ pub(crate) struct LogSpace {
 }
 
 /// How many times logs were cut, at a snapshot or later.
-fn cuts<M: Machine>(replicas: &FileReplicas<M>) -> u64 {
+fn cuts(replicas: &FileReplicas) -> u64 {
     replicas.truncations() + replicas.releases()
 }
 
 /// A number that grows when the log is written or cut.
-fn changes<M: Machine>(replicas: &FileReplicas<M>) -> u64 {
+fn changes(replicas: &FileReplicas) -> u64 {
     replicas.log().written_bytes() + cuts(replicas)
 }
 
@@ -90,23 +89,18 @@ impl LogSpace {
     }
 
     /// When [`LogSpace::look`] has something to do without a turn. The monotonic time of the replicas counts from `started`.
-    pub(crate) fn due<M: Machine>(&self, replicas: &FileReplicas<M>, started: Instant) -> Option<Instant> {
+    pub(crate) fn due(&self, replicas: &FileReplicas, started: Instant) -> Option<Instant> {
         let release = replicas.held_until().map(|at| (started + at).max(self.looked + LOOK_INTERVAL));
         self.measure_at(replicas).into_iter().chain(release).min()
     }
 
-    fn measure_at<M: Machine>(&self, replicas: &FileReplicas<M>) -> Option<Instant> {
+    fn measure_at(&self, replicas: &FileReplicas) -> Option<Instant> {
         (self.measured.1 != Some(changes(replicas))).then(|| self.measured.0 + MEASURE_INTERVAL)
     }
 
     /// Call this before a turn, and when it is due. `now` is the monotonic time of the replicas. Returns whether the state must be
     /// rebuilt.
-    pub(crate) fn look<M: Machine>(
-        &mut self,
-        replicas: &mut FileReplicas<M>,
-        name: &str,
-        now: Duration,
-    ) -> bool {
+    pub(crate) fn look(&mut self, replicas: &mut FileReplicas, name: &str, now: Duration) -> bool {
         let is_due = self.measure_at(replicas).is_some_and(|at| at <= Instant::now());
         if !is_due && self.looked.elapsed() < LOOK_INTERVAL {
             return false;
@@ -167,7 +161,7 @@ impl LogSpace {
         false
     }
 
-    fn purge<M: Machine>(&mut self, replicas: &FileReplicas<M>, name: &str, all: bool) {
+    fn purge(&mut self, replicas: &FileReplicas, name: &str, all: bool) {
         let log = Arc::clone(replicas.log());
         self.purged_at = (log.written_bytes(), cuts(replicas));
         let purging = std::thread::Builder::new().name(format!("{name}-log-purge")).spawn(move || {

@@ -6,14 +6,13 @@ use std::time::Instant;
 use eggs_consensus_core::reads::{Ended, Readable, Unconfirmed, Waiting};
 use eggs_consensus_core::{Grant, GroupId, Now, Proposal, ProposalId, ProposeError};
 use eggs_daemon::clock::wall;
-use eggs_machine::{Machine, group};
+use eggs_machine::group;
 use eggs_proto::SessionId;
 
 use super::{BYTES_PER_TURN, EventLoop, Proposed};
 use crate::handle::{Applied, Call, ConsensusError, Message, Prepare, Views, Write};
 use crate::open::FileReplicas;
 use crate::reads::{READS_MAX, Reading};
-use crate::runner::Event;
 use crate::shared::Shared;
 use crate::transport::COMMAND_BYTES_MAX;
 
@@ -34,13 +33,13 @@ enum Offered {
 }
 
 /// The groups of this store, as reads see them.
-struct Groups<'a, M: Machine> {
-    replicas: &'a mut FileReplicas<M>,
+struct Groups<'a> {
+    replicas: &'a mut FileReplicas,
     shared: &'a Shared,
     started: Instant,
 }
 
-impl<M: Machine> Readable<Box<dyn Reading>> for Groups<'_, M> {
+impl Readable<Box<dyn Reading>> for Groups<'_> {
     fn confirm(&mut self, group: GroupId) -> Result<Grant, ProposeError> {
         self.replicas.read(group, Now { monotonic: self.started.elapsed(), wall: wall() })
     }
@@ -52,11 +51,7 @@ impl<M: Machine> Readable<Box<dyn Reading>> for Groups<'_, M> {
     }
 }
 
-impl<M, F> EventLoop<M, F>
-where
-    M: Machine<Effect: Send> + Send + 'static,
-    F: FnMut(Event<M::Effect>),
-{
+impl EventLoop {
     /// Returns whether there were any.
     pub(super) fn take_requests(&mut self) -> bool {
         let (mut taken, mut bytes) = (0, 0);
