@@ -10,7 +10,7 @@ use anyhow::Result;
 
 use crate::steps::root;
 
-const CHECKED: [&str; 3] = ["client/src", "client/trees/src", "client/eggsctl/src"];
+const CHECKED: [&str; 4] = ["base/consensus/src", "client/src", "client/trees/src", "client/eggsctl/src"];
 
 /// The text of each file, by its module, as in `commands::ls`. The crate's root is the empty string.
 type Sources = BTreeMap<String, String>;

@@ -14,12 +14,13 @@ use eggs_daemon::watchdog::Pulse;
 use eggs_machine::group::{self, Applied as GroupApplied};
 use eggs_proto::StoreId;
 
+pub(crate) use self::idle::IdleState;
 use crate::any_machine::AnyEffect;
+use crate::error::ConsensusError;
 use crate::event::Event;
-use crate::handle::{Applied, Call, ConsensusError, LogReader, Message, Write, WriteAnswer};
-use crate::idle::IdleState;
 use crate::inbox::{Mail, Notices};
 use crate::labels::TurnMetrics;
+use crate::message::{Applied, Call, LogReader, Message, Write, WriteAnswer};
 use crate::open::{FileReplicas, Opened, finish_start};
 use crate::reads::Reading;
 use crate::shared::Shared;
@@ -28,6 +29,7 @@ use crate::transport::Outbox;
 use crate::workers::{self, APPLY};
 
 mod bulk;
+mod idle;
 mod log_reads;
 mod log_space;
 mod requests;

@@ -1,7 +1,5 @@
 //! How async code writes to and reads from the consensus thread.
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,158 +11,20 @@ use eggs_machine::Table;
 use eggs_proto::{ClusterId, SessionId, StoreId, Time, pb};
 use tokio::sync::{oneshot, watch};
 
-use crate::idle::ReadWhileIdle;
-use crate::kept::Kept;
-use crate::reads::{self, Reading};
+use crate::error::ConsensusError;
+use crate::event_loop::IdleState;
+use crate::message::{Applied, Call, LocalRead, Message, Prepare, Write};
+use crate::reads;
 use crate::shared::{Joined, Shared};
 use crate::space::Space;
 use crate::transport::PeerHandler;
-
-/// Why a request got no answer. After `NotLeader` and `Stopped` it is unknown whether a write happened, since
-/// it may have been proposed before the leader changed. If it is repeated with its session and sequence, it
-/// happens only once.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ConsensusError {
-    /// `leader` is the HOST:PORT of the store that leads, if that is known here.
-    #[error("this host does not lead the group")]
-    NotLeader { leader: Option<String> },
-    #[error("too many requests are waiting")]
-    Busy,
-    /// A bulk write has waited too long for its turn, and was not proposed. The store makes progress.
-    #[error("other bulk writes are ahead")]
-    Overloaded,
-    /// It is stopping, or was stopped by a storage error.
-    #[error("consensus has stopped")]
-    Stopped,
-    #[error("{0}")]
-    Storage(String),
-    /// The files have lost or damaged what was acknowledged. This replica may have forgotten its votes and
-    /// must not continue.
-    #[error("{0}")]
-    Damaged(String),
-}
-
-/// The answer to a write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Applied {
-    /// The machine's reply; for a repeated command, the first one.
-    Reply(Bytes),
-    /// What `prepare` returned as an error; nothing was logged.
-    Refused(Bytes),
-    /// The session has moved on to a later sequence.
-    Stale,
-}
-
-pub(crate) type Prepare = Box<dyn FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send>;
-pub(crate) type LocalRead = Box<dyn FnOnce(&Views<'_>, Time) + Send>;
-pub(crate) type WriteAnswer = oneshot::Sender<Result<Applied, ConsensusError>>;
-pub(crate) type LogReader = oneshot::Sender<Result<pb::ReadLogReply, ConsensusError>>;
-
-/// The request of a client that a write is made for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Call {
-    pub session: SessionId,
-    pub sequence: u64,
-    /// The entry has the session, so the group remembers the reply.
-    pub is_remembered: bool,
-}
-
-pub(crate) struct Write {
-    pub group: GroupId,
-    pub call: Call,
-    pub prepare: Prepare,
-    pub answer: WriteAnswer,
-    pub is_bulk: bool,
-}
-
-pub(crate) enum Message {
-    Write(Write),
-    Read { groups: Vec<GroupId>, reading: Box<dyn Reading>, is_urgent: bool },
-    ReadLog { group: GroupId, op: Box<pb::ReadLog>, answer: LogReader },
-    Local(LocalRead),
-    Status(oneshot::Sender<Vec<GroupStatus>>),
-    Snapshot(GroupId),
-}
-
-impl Message {
-    /// The group that must serve before the request can be answered.
-    pub(crate) fn group(&self) -> Option<GroupId> {
-        match self {
-            Message::Write(write) => Some(write.group),
-            Message::Read { groups, .. } => groups.first().copied(),
-            Message::ReadLog { .. } | Message::Local(_) | Message::Status(_) | Message::Snapshot(_) => None,
-        }
-    }
-
-    /// Whether its group should start before others. Long reads are mostly those of janitors, who ask all groups.
-    pub(crate) fn is_urgent(&self) -> bool {
-        !matches!(self, Message::Read { is_urgent: false, .. })
-    }
-
-    pub(crate) fn is_awaited(&self) -> bool {
-        match self {
-            Message::Write(write) => !write.answer.is_closed(),
-            Message::Read { reading, .. } => reading.is_awaited(),
-            _ => true,
-        }
-    }
-}
-
-/// The tables behind [`Views`].
-pub(crate) trait Look {
-    fn led(&self, group: GroupId) -> Option<&dyn Table>;
-    fn local(&self, group: GroupId) -> Option<&dyn Table>;
-    fn is_idle(&self, group: GroupId) -> bool;
-    fn keep(&self, group: GroupId) -> Option<Kept>;
-}
-
-/// The state of the groups here; valid within one read.
-pub struct Views<'a> {
-    look: &'a dyn Look,
-    /// The groups led here that the read looked at.
-    pub(crate) asked: RefCell<BTreeSet<GroupId>>,
-}
-
-impl<'a> Views<'a> {
-    pub(crate) fn new(look: &'a dyn Look) -> Self {
-        Views { look, asked: RefCell::default() }
-    }
-
-    /// `None` if this store does not lead the group.
-    pub fn get(&self, group: GroupId) -> Option<&'a dyn Table> {
-        let table = self.look.led(group)?;
-        self.asked.borrow_mut().insert(group);
-        Some(table)
-    }
-
-    /// The state of any replica here, as far as it is applied. `None` if there is no replica, or if it waits
-    /// for its first snapshot.
-    pub fn local(&self, group: GroupId) -> Option<&'a dyn Table> {
-        self.look.local(group)
-    }
-
-    /// Whether the replica here has applied all entries that it has, also those that it has just proposed.
-    pub fn is_idle(&self, group: GroupId) -> bool {
-        self.look.is_idle(group)
-    }
-
-    /// The state of a replica as it is now, for a long read on another thread. It is as confirmed as the read that keeps it.
-    pub fn keep(&self, group: GroupId) -> Option<Kept> {
-        self.look.keep(group)
-    }
-}
-
-impl fmt::Debug for Views<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Views")
-    }
-}
+use crate::views::Views;
 
 /// Sends requests to the consensus thread; cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) idle_state: Arc<dyn ReadWhileIdle>,
+    pub(crate) idle_state: Arc<IdleState>,
     pub(crate) space: Arc<Space>,
     pub(crate) stopped: watch::Receiver<Option<String>>,
 }

@@ -12,7 +12,8 @@ use eggs_proto::{StoreId, Time};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::handle::{ConsensusError, Message};
+use crate::error::ConsensusError;
+use crate::message::Message;
 
 /// Requests that wait for the thread; further ones are answered `Busy`.
 const REQUESTS_MAX: usize = 4096;

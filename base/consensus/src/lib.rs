@@ -15,6 +15,15 @@
 //! and the process should exit: [`Handle::stopped`] tells when. [`peer_streams`] is what a port serves to the
 //! other stores.
 //!
+//! Imports go one way, and `cargo xtask ci` checks that. Each line uses only itself and those below it:
+//!
+//! ```text
+//! runner, handle, new_store, survivors     what services call
+//! event_loop, open                         the thread
+//! transport, shared, inbox, message, views what reaches the thread
+//! log_files, sled_state, snapshot_files    the three stores, which do not know each other
+//! ```
+//!
 //! Invariants:
 //! - **CS-1** A log that has lost or damaged what was acknowledged is not opened
 //!   ([`ConsensusError::Damaged`]), because such a replica may have forgotten its votes. A last record that
@@ -41,18 +50,20 @@
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod any_machine;
+mod cause;
+mod directories;
+mod error;
 mod event;
 mod event_loop;
 mod handle;
-mod idle;
 mod inbox;
-mod kept;
 mod labels;
 mod last_run;
-mod log_check;
 mod log_files;
+mod message;
 mod new_store;
 mod open;
+mod panics;
 mod peer_codec;
 mod reads;
 mod runner;
@@ -63,16 +74,19 @@ mod space;
 mod state_files;
 mod survivors;
 mod transport;
+mod views;
 mod workers;
 
 pub use eggs_consensus_core::{Fate, GroupId, GroupStatus, Membership, Progress, Role, Survivor};
+pub use error::ConsensusError;
 pub use event::Event;
-pub use handle::{Applied, ConsensusError, Handle, Views};
-pub use kept::Kept;
+pub use handle::Handle;
 pub use log_files::is_log_damaged;
+pub use message::Applied;
 pub use new_store::{AddedRows, NewStore};
 pub use open::Options;
 pub use runner::{Runner, spawn};
 pub use survivors::{Alone, survivors};
 pub use transport::{PeerHandler, peer_streams};
+pub use views::{Kept, Views};
 pub use workers::set_memory;

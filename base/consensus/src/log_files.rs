@@ -23,16 +23,17 @@ use parking_lot::Mutex;
 use raft_engine::internals::LogQueue;
 use raft_engine::{Command, Config, Engine, Error, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
-use crate::handle::ConsensusError;
+use crate::cause::{is_full, is_refusal};
+use crate::directories::sync_directory;
+use crate::error::ConsensusError;
 use crate::labels::Labels;
+use crate::last_run;
 use crate::log_files::disk::LogDisk;
 use crate::log_files::written::{Mark, Written};
-use crate::open::catch_panic;
-use crate::open::cause::{is_full, is_refusal};
-use crate::state_files::sync_directory;
-use crate::{last_run, log_check};
+use crate::panics::catch_panic;
 
 mod ahead;
+mod check;
 mod disk;
 pub(crate) mod records;
 pub(crate) mod written;
@@ -73,7 +74,7 @@ pub(crate) struct LogFiles {
     directory: PathBuf,
     log: PathBuf,
     written: Mutex<Written>,
-    /// Files with nothing that is needed ([`log_check`]).
+    /// Files with nothing that is needed ([`check`]).
     stale: Vec<PathBuf>,
     /// Bytes written since the log was opened.
     written_bytes: AtomicU64,
@@ -99,7 +100,7 @@ impl LogFiles {
         };
         // This must come before anything is cut as the rest of a last write.
         let Checked { stale, end, torn } = check(directory, can_be_read_back)?;
-        torn.map_or(Ok(()), log_check::Torn::cut)?;
+        torn.map_or(Ok(()), check::Torn::cut)?;
         let dir = log.to_str().ok_or_else(|| failed(&"the path is not UTF-8"))?;
         let limit =
             LIMIT_BYTES.min(free_and_capacity(directory).map_err(|error| failed(&error))?.1 / LIMIT_SHARE);
@@ -198,7 +199,7 @@ impl LogFiles {
         }
         // Only this function changes it.
         let before = self.written.lock().mark().end.moved;
-        let moved = log_check::moved(&self.log, before).map_err(|error| self.io_failed(&error))?;
+        let moved = check::moved(&self.log, before).map_err(|error| self.io_failed(&error))?;
         if moved != before {
             let mut written = self.written.lock();
             let mark = written.mark();
@@ -242,7 +243,7 @@ impl LogFiles {
 struct Checked {
     stale: Vec<PathBuf>,
     end: End,
-    torn: Option<log_check::Torn>,
+    torn: Option<check::Torn>,
 }
 
 /// Whether the log of a stopped store has lost what was acknowledged, so that no start accepts it. Reads all of it, and changes none of it.
@@ -254,11 +255,11 @@ fn check(directory: &Path, can_be_read_back: bool) -> Result<Checked, ConsensusE
     let log = directory.join("log");
     let failed = |error: io::Error| ConsensusError::Storage(format!("log in {}: {error}", log.display()));
     let before = Written::load(directory).map_err(failed)?;
-    let stale = log_check::stale_files(&log, before.is_none_or(|mark| mark.may_have_gaps))?;
+    let stale = check::stale_files(&log, before.is_none_or(|mark| mark.may_have_gaps))?;
     if !can_be_read_back {
         disk::forget_cached(&log).map_err(failed)?;
     }
-    let (end, torn) = log_check::verify(directory, &stale).inspect_err(|error| {
+    let (end, torn) = check::verify(directory, &stale).inspect_err(|error| {
         // The next start must not trust what could not be read.
         if matches!(error, ConsensusError::Storage(why) if !is_refusal(why)) {
             last_run::write_failed(directory);
@@ -276,7 +277,7 @@ fn lost(log: &Path, error: &StorageError) -> ConsensusError {
 
 /// `Damaged` if the log knows nothing of a region that `stale` files name.
 fn no_group_is_lost(log: &Path, regions: &[u64], stale: &[PathBuf]) -> Result<(), ConsensusError> {
-    match log_loss::lost_group(log_check::regions(stale), regions) {
+    match log_loss::lost_group(check::regions(stale), regions) {
         None => Ok(()),
         Some(region) => {
             let what =

@@ -12,13 +12,13 @@ use eggs_machine::hash::StateHash;
 use eggs_machine::table::after;
 use parking_lot::Mutex;
 
-use crate::handle::ConsensusError;
+use crate::directories::sync_directory;
+use crate::error::ConsensusError;
 use crate::labels::Labels;
 use crate::log_files::LogFiles;
 use crate::open::{Options, failed};
 use crate::snapshot_files::SnapshotFiles;
 use crate::space::Space;
-use crate::state_files::sync_directory;
 
 /// The index and term of every snapshot. They are after those of a founding, so no reader takes the log for the group's whole history.
 const INDEX: u64 = 2;

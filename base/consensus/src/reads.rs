@@ -4,7 +4,8 @@
 use eggs_proto::Time;
 use tokio::sync::oneshot;
 
-use crate::handle::{ConsensusError, Views};
+use crate::error::ConsensusError;
+use crate::views::Views;
 
 /// Reads that wait to be confirmed; further ones are answered `Busy`.
 pub(crate) const READS_MAX: usize = 16_384;

@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::any_machine::{AnyMachine, typed};
+use crate::cause::is_full;
+use crate::error::ConsensusError;
 use crate::event::Event;
-use crate::event_loop::{EventLoop, Next, OnEvent};
-use crate::handle::{ConsensusError, Handle};
-use crate::idle::IdleState;
+use crate::event_loop::{EventLoop, IdleState, Next, OnEvent};
+use crate::handle::Handle;
 use crate::last_run;
-use crate::open::cause::is_full;
 use crate::open::{MachineOf, Opened, Opener, Options, machine, raise_clock, suspect};
 use crate::shared::Shared;
 use crate::space::Space;

@@ -39,7 +39,7 @@ use self::group::{Group, Write};
 use self::stored::Stored;
 pub(crate) use self::view::View;
 use self::write::Plan;
-use crate::open::cause::is_refusal;
+use crate::cause::is_refusal;
 use crate::space::Space;
 use crate::workers::{self, UPKEEP, Wake};
 

@@ -31,9 +31,9 @@ use eggs_machine::Row;
 use parking_lot::Mutex;
 
 use self::writing::{SnapshotWriter, Writing};
-use crate::open::cause::is_refusal;
+use crate::cause::is_refusal;
+use crate::directories::sync_directory;
 use crate::space::{Space, bytes_below};
-use crate::state_files::sync_directory;
 use crate::workers::{self, Wake};
 
 /// (index, term)

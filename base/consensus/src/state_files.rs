@@ -1,12 +1,12 @@
 //! The directory `DIR/state` as a whole: putting parts of it aside, removing it, and what earlier versions left in it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use eggs_consensus_core::StorageError;
 
-use crate::sled_state::names::remove_directory;
+use crate::directories::{io_failed, remove_directory, sync_directory};
 use crate::space::{Space, bytes_below};
 
 /// Moves a damaged part of the state out of the way. Only the last one is kept, as `state.damaged`, in case someone wants to find the
@@ -76,14 +76,6 @@ fn remove_any(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
-}
-
-fn io_failed(path: &Path, error: &io::Error) -> StorageError {
-    StorageError::new(format!("{}: {error}", path.display()))
-}
-
-pub(crate) fn sync_directory(directory: &Path) -> Result<(), StorageError> {
-    File::open(directory).and_then(|file| file.sync_all()).map_err(|error| io_failed(directory, &error))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use eggs_consensus_core::{GroupId, LogStore, Survivor, go_on_alone};
 use eggs_proto::StoreId;
 
-use crate::handle::ConsensusError;
+use crate::error::ConsensusError;
 use crate::labels::Labels;
 use crate::last_run;
 use crate::log_files::LogFiles;

@@ -5,7 +5,7 @@ use eggs_consensus_core::{GroupError, GroupId, ProposeError};
 use eggs_proto::pb;
 
 use super::EventLoop;
-use crate::handle::LogReader;
+use crate::message::LogReader;
 
 /// One for each place, so that all of them keep up with long turns.
 const ANSWERS_PER_TURN: usize = 4;

@@ -10,11 +10,13 @@ use eggs_machine::group;
 use eggs_proto::SessionId;
 
 use super::{BYTES_PER_TURN, EventLoop, Proposed};
-use crate::handle::{Applied, Call, ConsensusError, Message, Prepare, Views, Write};
+use crate::error::ConsensusError;
+use crate::message::{Applied, Call, Message, Prepare, Write};
 use crate::open::FileReplicas;
 use crate::reads::{READS_MAX, Reading};
 use crate::shared::Shared;
 use crate::transport::COMMAND_BYTES_MAX;
+use crate::views::Views;
 
 /// Requests that are taken in before a turn, to bound its length.
 const REQUESTS_PER_TURN: usize = 512;

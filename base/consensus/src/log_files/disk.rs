@@ -5,7 +5,7 @@
 //! start ([`last_run`]), which then reads the log from the disk.
 //!
 //! Files of the log are removed from the oldest on, since a gap between them counts as a loss
-//! ([`log_check`](crate::log_check)). raft-engine forgets a file that cannot be removed, so it is remembered
+//! ([`check`](crate::log_files::check)). raft-engine forgets a file that cannot be removed, so it is remembered
 //! here.
 
 use std::collections::BTreeSet;
@@ -127,7 +127,7 @@ mod tests {
 
     use super::*;
     use crate::last_run::tests::{is_cached, on_disk};
-    use crate::log_check;
+    use crate::log_files::check;
 
     #[test]
     fn a_file_that_cannot_be_removed_makes_no_gap() {
@@ -156,12 +156,12 @@ mod tests {
         write_and_purge();
         write_and_purge();
         assert!(log.join("0000000000000002.raftlog").exists());
-        assert!(log_check::stale_files(&log, false).is_ok(), "a gap");
+        assert!(check::stale_files(&log, false).is_ok(), "a gap");
         fs::remove_dir(&first).unwrap();
         fs::rename(&aside, &first).unwrap();
         write_and_purge();
         assert!(!first.exists() && !log.join("0000000000000002.raftlog").exists());
-        assert!(log_check::stale_files(&log, false).is_ok(), "a gap");
+        assert!(check::stale_files(&log, false).is_ok(), "a gap");
     }
 
     #[test]

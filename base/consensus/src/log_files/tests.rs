@@ -154,7 +154,7 @@ fn restarts_survive_purging() {
             }
         }
     }
-    let (file, bytes) = log_check::moved(&directory.path().join("log"), (0, 0)).unwrap();
+    let (file, bytes) = check::moved(&directory.path().join("log"), (0, 0)).unwrap();
     assert!(file > 0 && bytes > 100, "nothing was moved: {file} {bytes}");
     let path = directory.path().join(format!("log/{file:016}.rewrite"));
     let good = fs::read(&path).unwrap();
@@ -329,7 +329,7 @@ fn log_with_gaps(rounds: u64) -> tempfile::TempDir {
         let file = file.unwrap();
         fs::copy(file.path(), killed.path().join("log").join(file.file_name())).unwrap();
     }
-    let moved = log_check::moved(&killed.path().join("log"), (0, 0)).unwrap();
+    let moved = check::moved(&killed.path().join("log"), (0, 0)).unwrap();
     Written::create(killed.path(), Mark { end: End { sequence: index, moved }, may_have_gaps: true })
         .unwrap();
     killed

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! With the magic "EGGSLOGW", the same fields belong to a log that may have gaps between its files
-//! ([`log_check`](crate::log_check)).
+//! ([`check`](crate::log_files::check)).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};

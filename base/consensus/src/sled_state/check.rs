@@ -11,7 +11,7 @@ use rustix::fs::{Advice, fadvise};
 use super::page_files;
 use super::stored::Stored;
 use super::write::Head;
-use crate::open::cause::is_refusal;
+use crate::cause::is_refusal;
 
 /// Returns the applied row of rows that have its hash, or `None` if the group has no rows now. `files` are the numbers of its files.
 pub(super) fn check(stored: &Stored, files: &[u32]) -> Result<Option<AppliedRow>, StorageError> {

@@ -19,8 +19,9 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use sled::IVec;
 
 use super::{Common, names};
-use crate::open::catch_panic;
-use crate::open::cause::is_refusal;
+use crate::cause::is_refusal;
+use crate::directories::remove_directory;
+use crate::panics::catch_panic;
 use crate::state_files;
 
 /// sled writes its changes by itself this often; nothing relies on it.
@@ -207,13 +208,13 @@ impl Database {
         self.check_writable()?;
         let Some((former, number)) = self.sled.read().clone() else { return Ok(()) };
         let path = names::path(&self.directory, number + 1);
-        names::remove_directory(&path).map_err(|error| self.failed(error))?;
+        remove_directory(&path).map_err(|error| self.failed(error))?;
         let copy = self.open_sled(&path)?;
         if let Err(error) = self.copy_entries(&former, &copy) {
             drop(copy);
             // A file that is still open would keep its space.
             let _ = File::options().write(true).truncate(true).open(path.join("db"));
-            let _ = names::remove_directory(&path);
+            let _ = remove_directory(&path);
             return Err(error);
         }
         let replaced = self.sled.write().replace((copy, number + 1));

@@ -13,8 +13,10 @@
 //! as it is there.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
+
+use crate::directories::remove_directory;
 
 /// The database with this number.
 pub(crate) fn path(directory: &Path, number: u32) -> PathBuf {
@@ -52,14 +54,6 @@ pub(crate) fn remove_replaced(directory: &Path, number: u32) -> io::Result<()> {
     remove_directory(&old)?;
     fs::rename(path(directory, number), &old)?;
     remove_directory(&old)
-}
-
-/// Removes a directory, if there is one.
-pub(crate) fn remove_directory(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]

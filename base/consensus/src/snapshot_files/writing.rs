@@ -13,8 +13,8 @@ use eggs_machine::Row;
 use parking_lot::Mutex;
 
 use super::{failed, format, move_into_place, snapshot_path};
+use crate::directories::sync_directory;
 use crate::space::Space;
-use crate::state_files::sync_directory;
 use crate::workers::{UPKEEP, Wake};
 
 /// Bytes that are written and synced at once. A longer sync would delay that of the log.

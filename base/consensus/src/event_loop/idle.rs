@@ -5,8 +5,8 @@
 
 use parking_lot::Mutex;
 
-use crate::event_loop::EventLoop;
-use crate::handle::Message;
+use super::EventLoop;
+use crate::message::Message;
 
 /// Empty while the thread is awake. A read that panics changes nothing, so the state stays good.
 pub(crate) struct IdleState(Mutex<Option<Box<EventLoop>>>);
@@ -25,16 +25,9 @@ impl IdleState {
     pub(crate) fn take(&self) -> Option<Box<EventLoop>> {
         self.0.lock().take()
     }
-}
 
-/// Reads without the consensus thread.
-pub(crate) trait ReadWhileIdle: Send + Sync {
-    /// Returns whether the thread must be woken after the read. `Err`: the thread is awake, or another caller reads.
-    fn read(&self, request: Message) -> Result<bool, Message>;
-}
-
-impl ReadWhileIdle for IdleState {
-    fn read(&self, request: Message) -> Result<bool, Message> {
+    /// Reads without the consensus thread, and returns whether that must be woken. `Err`: the thread is awake, or another caller reads.
+    pub(crate) fn read(&self, request: Message) -> Result<bool, Message> {
         match self.0.try_lock().as_deref_mut() {
             Some(Some(event_loop)) => Ok(event_loop.read_while_idle(request)),
             Some(None) | None => Err(request),

@@ -1,15 +1,66 @@
-//! Long reads, which run on a worker so that nothing waits behind them.
+//! What a read sees: all groups on the consensus thread, or one kept group on a worker, where nothing waits behind it.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use eggs_consensus_core::GroupId;
 use eggs_machine::Table;
 use tokio::sync::oneshot;
 
-use crate::handle::{ConsensusError, Look, Views};
+use crate::error::ConsensusError;
 use crate::sled_state::View;
 use crate::workers::READ;
+
+/// The tables behind [`Views`].
+pub(crate) trait Look {
+    fn led(&self, group: GroupId) -> Option<&dyn Table>;
+    fn local(&self, group: GroupId) -> Option<&dyn Table>;
+    fn is_idle(&self, group: GroupId) -> bool;
+    fn keep(&self, group: GroupId) -> Option<Kept>;
+}
+
+/// The state of the groups here; valid within one read.
+pub struct Views<'a> {
+    look: &'a dyn Look,
+    /// The groups led here that the read looked at.
+    pub(crate) asked: RefCell<BTreeSet<GroupId>>,
+}
+
+impl<'a> Views<'a> {
+    pub(crate) fn new(look: &'a dyn Look) -> Self {
+        Views { look, asked: RefCell::default() }
+    }
+
+    /// `None` if this store does not lead the group.
+    pub fn get(&self, group: GroupId) -> Option<&'a dyn Table> {
+        let table = self.look.led(group)?;
+        self.asked.borrow_mut().insert(group);
+        Some(table)
+    }
+
+    /// The state of any replica here, as far as it is applied. `None` if there is no replica, or if it waits
+    /// for its first snapshot.
+    pub fn local(&self, group: GroupId) -> Option<&'a dyn Table> {
+        self.look.local(group)
+    }
+
+    /// Whether the replica here has applied all entries that it has, also those that it has just proposed.
+    pub fn is_idle(&self, group: GroupId) -> bool {
+        self.look.is_idle(group)
+    }
+
+    /// The state of a replica as it is now, for a long read on another thread. It is as confirmed as the read that keeps it.
+    pub fn keep(&self, group: GroupId) -> Option<Kept> {
+        self.look.keep(group)
+    }
+}
+
+impl fmt::Debug for Views<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Views")
+    }
+}
 
 /// The state of one group at the instant of [`Views::keep`]. The group's later changes stay in memory while this exists.
 pub struct Kept {

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use eggs_consensus_core::log_loss::{self, End};
 use raft_engine::Engine;
 
-use crate::handle::ConsensusError;
+use crate::error::ConsensusError;
 use crate::last_run;
 use crate::log_files::records::{self, Header};
 
