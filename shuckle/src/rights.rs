@@ -34,7 +34,7 @@ pub(crate) enum Claim {
 }
 
 impl Claim {
-    fn pass<T: Table + ?Sized>(&self, view: &T) -> Result<Result<Pass, pb::Error>, TableError> {
+    fn pass(&self, view: &dyn Table) -> Result<Result<Pass, pb::Error>, TableError> {
         match self {
             Claim::Login(op) => eggs_shuckle_core::get_pass(view, op),
             Claim::OfDaemon(op) => {

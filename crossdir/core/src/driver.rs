@@ -14,7 +14,7 @@ mod ending;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::{CrossdirError, InodeId, ServiceError, ShardError, ShardId, Time, TransactionId, pb};
 
 use self::ending::{Ended, Forgetting};
@@ -263,6 +263,7 @@ impl Driver {
         number: u64,
         now: Time,
     ) -> Result<Option<(Driver, Vec<Output>)>, TableError> {
+        let view: &dyn Table = &ByRef(view);
         if crate::schema::meta(view)?.driver != number {
             return Ok(None);
         }
@@ -277,6 +278,7 @@ impl Driver {
     /// # Errors
     /// If the table fails or a row cannot be decoded.
     pub fn recover<T: Table + ?Sized>(view: &T, now: Time) -> Result<(Driver, Vec<Output>), TableError> {
+        let view: &dyn Table = &ByRef(view);
         let meta = crate::schema::meta(view)?;
         let mut driver = Driver {
             id: meta.driver,

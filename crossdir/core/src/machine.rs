@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
+use eggs_machine::{ByRef, Machine, Outcome, Table, TableError, Tx};
 use eggs_proto::limits::SESSION_TTL;
 use eggs_proto::{CrossdirError, Message, ServiceError, SessionId, Time, TransactionId, pb};
 
@@ -57,22 +57,26 @@ impl Machine for CrossdirMachine {
         time: Time,
         command: &[u8],
     ) -> Result<Outcome<Effect>, TableError> {
-        use pb::crossdir_command::Command;
-        let command = pb::CrossdirCommand::decode_slice(command).ok().and_then(|command| command.command);
-        match command {
-            Some(Command::Begin(begin)) if begin.op.is_some() => begin_transaction(tx, time, begin),
-            Some(Command::Finish(finish)) => finish_transactions(tx, finish),
-            Some(Command::Retire(retire)) => retire_transactions(tx, retire),
-            Some(Command::TakeOver(pb::TakeOver {})) => take_over(tx),
-            Some(Command::Clear(clear)) => clear_moves(tx, clear),
-            Some(Command::SkipNumbers(skip)) => skip_numbers(tx, skip),
-            _ => Ok(refused(CrossdirError::Malformed)),
-        }
+        tx.with_dyn(|tx| apply_command(tx, time, command))
     }
 }
 
-fn begin_transaction<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
+fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<Effect>, TableError> {
+    use pb::crossdir_command::Command;
+    let command = pb::CrossdirCommand::decode_slice(command).ok().and_then(|command| command.command);
+    match command {
+        Some(Command::Begin(begin)) if begin.op.is_some() => begin_transaction(tx, time, begin),
+        Some(Command::Finish(finish)) => finish_transactions(tx, finish),
+        Some(Command::Retire(retire)) => retire_transactions(tx, retire),
+        Some(Command::TakeOver(pb::TakeOver {})) => take_over(tx),
+        Some(Command::Clear(clear)) => clear_moves(tx, clear),
+        Some(Command::SkipNumbers(skip)) => skip_numbers(tx, skip),
+        _ => Ok(refused(CrossdirError::Malformed)),
+    }
+}
+
+fn begin_transaction(
+    tx: &mut Tx<'_>,
     time: Time,
     begin: pb::BeginTransaction,
 ) -> Result<Outcome<Effect>, TableError> {
@@ -114,7 +118,7 @@ fn begin_transaction<T: Table + ?Sized>(
     Ok(accepted(transaction, vec![Effect::Begun { transaction, begin, started_at: time }]))
 }
 
-fn take_over<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<Outcome<Effect>, TableError> {
+fn take_over(tx: &mut Tx<'_>) -> Result<Outcome<Effect>, TableError> {
     let mut meta = schema::meta(tx)?;
     meta.driver += 1;
     tx.put(schema::META, meta.encode_to_vec())?;
@@ -124,10 +128,7 @@ fn take_over<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<Outcome<Effect>, T
 
 /// Leaves a gap in the numbers. Used when the coordinator continues with the only copy that is left: the shards may
 /// know transactions and drivers that this copy does not. A restore leaves one, too (BK-4).
-fn skip_numbers<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    skip: pb::SkipNumbers,
-) -> Result<Outcome<Effect>, TableError> {
+fn skip_numbers(tx: &mut Tx<'_>, skip: pb::SkipNumbers) -> Result<Outcome<Effect>, TableError> {
     let mut meta = schema::meta(tx)?;
     meta.next_transaction = meta.next_transaction.saturating_add(skip.count());
     meta.driver = meta.driver.saturating_add(skip.count());
@@ -135,10 +136,7 @@ fn skip_numbers<T: Table + ?Sized>(
     Ok(nothing())
 }
 
-fn clear_moves<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    clear: pb::ClearMoves,
-) -> Result<Outcome<Effect>, TableError> {
+fn clear_moves(tx: &mut Tx<'_>, clear: pb::ClearMoves) -> Result<Outcome<Effect>, TableError> {
     let mut cleared = Vec::with_capacity(clear.transactions.len());
     if schema::meta(tx)?.driver != clear.driver {
         return Ok(nothing());
@@ -160,8 +158,8 @@ fn nothing() -> Outcome<Effect> {
 }
 
 /// Records answers. A recorded answer is never replaced (XD-2): a later, different one would be a bug in the driver.
-fn finish_transactions<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
+fn finish_transactions(
+    tx: &mut Tx<'_>,
     finish: pb::FinishTransactions,
 ) -> Result<Outcome<Effect>, TableError> {
     if schema::meta(tx)?.driver != finish.driver {
@@ -181,8 +179,8 @@ fn finish_transactions<T: Table + ?Sized>(
 }
 
 /// Deletes finished transactions. An unfinished one stays (XD-4). One that is already deleted counts as retired.
-fn retire_transactions<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
+fn retire_transactions(
+    tx: &mut Tx<'_>,
     retire: pb::RetireTransactions,
 ) -> Result<Outcome<Effect>, TableError> {
     let mut retired = Vec::with_capacity(retire.transactions.len());
@@ -198,8 +196,8 @@ fn retire_transactions<T: Table + ?Sized>(
 }
 
 /// Keeps the answer of a retired transaction, if its session has not begun a newer call (XD-2).
-fn keep_for_session<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
+fn keep_for_session(
+    tx: &mut Tx<'_>,
     session: SessionId,
     transaction: TransactionId,
     reply: pb::CrossdirReply,
@@ -218,7 +216,7 @@ fn keep_for_session<T: Table + ?Sized>(
 
 /// Deletes a few sessions that were unused for [`SESSION_TTL`]. Each call continues where the last one stopped. A
 /// session whose transaction is not retired stays.
-fn sweep<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time) -> Result<(), TableError> {
+fn sweep(tx: &mut Tx<'_>, now: Time) -> Result<(), TableError> {
     let from = match tx.get(schema::SWEEP)? {
         Some(last) => eggs_machine::table::after(&last),
         None => schema::SESSIONS.to_vec(),
@@ -251,6 +249,7 @@ fn refused(error: CrossdirError) -> Outcome<Effect> {
 /// # Errors
 /// If the table fails.
 pub fn answer<T: Table + ?Sized>(view: &T, session: SessionId, sequence: u64) -> Result<Answer, TableError> {
+    let view: &dyn Table = &ByRef(view);
     let row = if session.0 == 0 { None } else { schema::session(view, session)? };
     let Some(row) = row else { return Ok(Answer::Unknown) };
     let transaction = TransactionId(row.transaction);
@@ -272,6 +271,7 @@ pub fn reply_of<T: Table + ?Sized>(
     view: &T,
     transaction: TransactionId,
 ) -> Result<Option<pb::CrossdirReply>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     Ok(schema::transaction(view, transaction)?.and_then(|row| row.reply))
 }
 
@@ -290,6 +290,7 @@ pub struct Pending {
 /// # Errors
 /// If the table fails or a row cannot be decoded.
 pub fn unfinished<T: Table + ?Sized>(view: &T) -> Result<Vec<Pending>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     Ok(pending(view)?.into_iter().filter(|(_, reply)| reply.is_none()).map(|(pending, _)| pending).collect())
 }
 
@@ -300,11 +301,12 @@ pub fn unfinished<T: Table + ?Sized>(view: &T) -> Result<Vec<Pending>, TableErro
 pub fn finished_not_retired<T: Table + ?Sized>(
     view: &T,
 ) -> Result<BTreeMap<TransactionId, (Pending, pb::CrossdirReply)>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     let all = pending(view)?.into_iter();
     Ok(all.filter_map(|(row, reply)| reply.map(|reply| (row.transaction, (row, reply)))).collect())
 }
 
-fn pending<T: Table + ?Sized>(view: &T) -> Result<Vec<(Pending, Option<pb::CrossdirReply>)>, TableError> {
+fn pending(view: &dyn Table) -> Result<Vec<(Pending, Option<pb::CrossdirReply>)>, TableError> {
     let rows = schema::transactions(view)?;
     rows.into_iter()
         .map(|(transaction, row)| {

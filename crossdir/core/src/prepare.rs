@@ -3,7 +3,7 @@
 //! The choice is in the command, so a transaction that is run again makes its directory on the same shard.
 
 use bytes::Bytes;
-use eggs_machine::Table;
+use eggs_machine::{ByRef, Table};
 use eggs_proto::balance::Balance;
 use eggs_proto::limits::{
     LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, MKDIR_NAMES_MAX, PATH_BYTES_MAX, PINS_MAX,
@@ -44,6 +44,7 @@ pub fn prepare<T: Table + ?Sized>(
     level: u32,
     shard: Option<ShardId>,
 ) -> Result<pb::CrossdirCommand, pb::Error> {
+    let view: &dyn Table = &ByRef(view);
     let chosen = || shard.ok_or_else(|| CrossdirError::Busy.with("no shard is alive to take a directory"));
     let (op, shard) = match op {
         Op::Mkdir(mkdir) => (Intent::Mkdir(checked_mkdir(mkdir)?), chosen()?),

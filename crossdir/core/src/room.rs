@@ -2,7 +2,7 @@
 //!
 //! The shards do not refuse the steps of a transaction for lack of room. So a transaction that adds something must not begin.
 
-use eggs_machine::Table;
+use eggs_machine::{ByRef, Table};
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::room::FullHosts;
 use eggs_proto::{CrossdirError, InodeId, ServiceError, SessionId, ShardId, pb};
@@ -40,6 +40,7 @@ impl Room {
         session: SessionId,
         sequence: u64,
     ) -> Result<(), pb::Error> {
+        let view: &dyn Table = &ByRef(view);
         match &self.full {
             Some(host) if matches!(machine::answer(view, session, sequence), Ok(Answer::Unknown)) => {
                 Err(CrossdirError::NoSpace.with(host))

@@ -39,29 +39,29 @@ fn transaction_of(key: &[u8]) -> Result<TransactionId, TableError> {
 }
 
 /// The meta row. Its `next_transaction` is at least 1.
-pub(crate) fn meta<T: Table + ?Sized>(table: &T) -> Result<pb::CrossdirMetaRow, TableError> {
+pub(crate) fn meta(table: &dyn Table) -> Result<pb::CrossdirMetaRow, TableError> {
     let row = table.get(META)?.map(|bytes| decode(&bytes, "meta row")).transpose()?;
     let row: pb::CrossdirMetaRow = row.unwrap_or_default();
     Ok(pb::CrossdirMetaRow { next_transaction: row.next_transaction.max(1), ..row })
 }
 
-pub(crate) fn transaction<T: Table + ?Sized>(
-    table: &T,
+pub(crate) fn transaction(
+    table: &dyn Table,
     id: TransactionId,
 ) -> Result<Option<pb::CrossdirTransactionRow>, TableError> {
     table.get(&transaction_key(id))?.map(|bytes| decode(&bytes, "transaction row")).transpose()
 }
 
-pub(crate) fn session<T: Table + ?Sized>(
-    table: &T,
+pub(crate) fn session(
+    table: &dyn Table,
     session: SessionId,
 ) -> Result<Option<pb::CrossdirSessionRow>, TableError> {
     table.get(&session_key(session))?.map(|bytes| decode(&bytes, "session row")).transpose()
 }
 
 /// The transactions that are not retired, in the order they were begun.
-pub(crate) fn transactions<T: Table + ?Sized>(
-    table: &T,
+pub(crate) fn transactions(
+    table: &dyn Table,
 ) -> Result<Vec<(TransactionId, pb::CrossdirTransactionRow)>, TableError> {
     let mut all = Vec::new();
     scan(table, TRANSACTIONS, TRANSACTIONS_END, |key, value| {

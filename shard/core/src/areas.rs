@@ -9,7 +9,7 @@ use crate::context::Stop;
 use crate::schema;
 
 /// The list of an inode. `None`: this shard has no row of it.
-pub(crate) fn of<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<Option<Vec<u64>>, TableError> {
+pub(crate) fn of(view: &dyn Table, inode: InodeId) -> Result<Option<Vec<u64>>, TableError> {
     Ok(match inode.is_directory() {
         true => schema::get(view, &schema::directory_key(inode))?.map(|row: pb::DirectoryRow| row.areas),
         false => schema::get(view, &schema::file_key(inode))?.map(|row: pb::FileRow| row.areas),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::{BlockServiceId, InodeId, pb};
 
 use crate::context::Context;
@@ -25,7 +25,7 @@ pub(crate) fn count<'a>(blocks: impl IntoIterator<Item = &'a pb::Block>) -> BTre
     counts
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Some blocks of the file's spans are gone, others have come.
     pub fn recount<'a>(
         &mut self,

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use eggs_machine::table::{after, scan};
-use eggs_machine::{Table, TableError, group};
+use eggs_machine::{ByRef, Table, TableError, group};
 use eggs_proto::limits::{CLASS_EMPTY, CLASS_INLINE, LEVEL_PLACEHOLDERS, PAST_ATTRIBUTES_MAX};
 use eggs_proto::{BlockServiceId, InodeId, Message, ShardId, Time, TransactionId, names, pb};
 
@@ -40,6 +40,7 @@ pub fn check<T: Table + ?Sized>(
     view: &T,
     op: &pb::Check,
 ) -> Result<pb::CheckReply, TableError> {
+    let view: &dyn Table = &ByRef(view);
     let limit = if op.limit_rows == 0 { ROWS } else { op.limit_rows.min(ROWS_MAX) } as usize;
     let first = [eggs_machine::table::RESERVED + 1];
     let from = if op.cursor.is_empty() { first.to_vec() } else { after(&op.cursor).max(first.to_vec()) };
@@ -66,9 +67,9 @@ pub fn check<T: Table + ?Sized>(
     Ok(checker.reply)
 }
 
-struct Checker<'a, T: ?Sized> {
+struct Checker<'a> {
     shard: ShardId,
-    view: &'a T,
+    view: &'a dyn Table,
     meta: pb::ShardMetaRow,
     domains: pb::DiskDomains,
     /// Nothing was applied later; `None` when nothing was applied through a group.
@@ -94,8 +95,8 @@ struct FileSums {
     crc: u32,
 }
 
-impl<'a, T: Table + ?Sized> Checker<'a, T> {
-    fn new(shard: ShardId, view: &'a T) -> Result<Self, TableError> {
+impl<'a> Checker<'a> {
+    fn new(shard: ShardId, view: &'a dyn Table) -> Result<Self, TableError> {
         let clock = Some(group::clock(view)?).filter(|clock| !clock.is_unset());
         // A damaged M row is found when its turn comes.
         let meta = read_meta(view).unwrap_or(pb::ShardMetaRow {

@@ -49,12 +49,12 @@ pub(crate) fn linked(inode: u64, replaced: u64, created_at: u64) -> Answer {
 }
 
 /// One operation being applied at its own instant.
-pub(crate) struct Context<'c, 't, T: Table + ?Sized> {
+pub(crate) struct Context<'c, 't> {
     pub shard: ShardId,
     pub time: Time,
     /// The instant of the command's first operation.
     began: Time,
-    pub tx: &'c mut Tx<'t, T>,
+    pub tx: &'c mut Tx<'t>,
     /// The M row, read once per command and written back once.
     meta: pb::ShardMetaRow,
     meta_has_changed: bool,
@@ -79,12 +79,12 @@ pub(crate) struct Context<'c, 't, T: Table + ?Sized> {
     pub tallies: BTreeMap<InodeId, pb::Tally>,
 }
 
-impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
+impl<'c, 't> Context<'c, 't> {
     /// Begins a command.
     ///
     /// # Errors
     /// The state cannot be read, or is of a level that this program does not know.
-    pub fn new(shard: ShardId, time: Time, tx: &'c mut Tx<'t, T>) -> Result<Self, TableError> {
+    pub fn new(shard: ShardId, time: Time, tx: &'c mut Tx<'t>) -> Result<Self, TableError> {
         let meta = read_meta(&*tx)?;
         level::known(meta.level)?;
         Ok(Context {
@@ -267,7 +267,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
     }
 }
 
-pub(crate) fn read_meta<T: Table + ?Sized>(table: &T) -> Result<pb::ShardMetaRow, TableError> {
+pub(crate) fn read_meta(table: &dyn Table) -> Result<pb::ShardMetaRow, TableError> {
     Ok(schema::get(table, schema::META_KEY)?.unwrap_or(FIRST_META))
 }
 

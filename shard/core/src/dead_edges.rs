@@ -1,7 +1,7 @@
 //! Dead edges after their death: undeleted and locked. With [`crate::edges`], [`crate::removal`] and [`crate::versions`] the only
 //! code that changes the X table.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Context, Stop, check_name};
@@ -27,7 +27,7 @@ impl Death<'_> {
     }
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// The dead edge, which must lead to `target` and be free for `transaction` (0: for anybody).
     pub fn dead_edge(
         &self,

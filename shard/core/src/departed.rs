@@ -6,7 +6,7 @@ use std::cell::{Cell, OnceCell};
 
 use bytes::Bytes;
 use eggs_machine::table::after;
-use eggs_machine::{Row, Table, TableError};
+use eggs_machine::{ByRef, Row, Table, TableError};
 use eggs_proto::access::Role;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::pb::shard_reply::Result as Reply;
@@ -34,7 +34,7 @@ pub(crate) fn may_meet(op: &Op) -> bool {
 
 /// Answers a read for which [`may_meet`] holds. `view` is that of `shard`.
 pub(crate) fn read<'a, T: Table + ?Sized + 'a>(
-    views: impl Fn(ShardId) -> Option<&'a T>,
+    views: &dyn Fn(ShardId) -> Option<&'a T>,
     (shard, view): (ShardId, &'a T),
     op: &Op,
     reach: &pb::Reach,
@@ -49,12 +49,12 @@ pub(crate) fn read<'a, T: Table + ?Sized + 'a>(
     let reply = match op {
         Op::Walk(op) => {
             let tables: [OnceCell<Option<Filtered<'_, T>>>; 256] = std::array::from_fn(|_| OnceCell::new());
-            let filter = |shard| views(shard).map(|view| Filtered { view, reader: &reader });
+            let filter = |shard| views(shard).map(|view| Filtered { view: ByRef(view), reader: &reader });
             let filtered =
                 |shard: ShardId| tables[usize::from(shard.0)].get_or_init(|| filter(shard)).as_ref();
             walk::walk(filtered, op, cluster)?.map_or_else(Reply::Error, Reply::Walk)
         }
-        Op::List(op) => match list::list(shard, &Filtered { view, reader: &reader }, op) {
+        Op::List(op) => match list::list(shard, &Filtered { view: ByRef(view), reader: &reader }, op) {
             Ok(listed) => Reply::List(listed),
             Err(Stop::Refused(error)) => Reply::Error(error),
             Err(Stop::Failed(error)) => return Err(error),
@@ -85,7 +85,7 @@ struct Reader<'r> {
 }
 
 struct Filtered<'a, T: ?Sized> {
-    view: &'a T,
+    view: ByRef<'a, T>,
     reader: &'a Reader<'a>,
 }
 
@@ -97,20 +97,20 @@ impl<T: Table + ?Sized> Filtered<'_, T> {
                 (directory, died_at, Some(schema::decode(value.clone())?))
             }
             Some(Key::Death(directory, died_at, name)) => {
-                (directory, died_at, schema::get(self.view, &schema::dead_key(directory, name, died_at))?)
+                (directory, died_at, schema::get(&self.view, &schema::dead_key(directory, name, died_at))?)
             }
             _ => return Ok(None),
         };
         let Some(edge) = edge.filter(|edge| !edge.owned) else { return Ok(None) };
         let rights = self.reader.rights;
-        let row: Option<pb::DirectoryRow> = schema::get(self.view, &schema::directory_key(directory))?;
+        let row: Option<pb::DirectoryRow> = schema::get(&self.view, &schema::directory_key(directory))?;
         // `read_access` decides what a foreign directory shows.
         if !row.is_some_and(|row| is_doubtful(&edge, died_at, &row) && rights.covers(&row.areas)) {
             return Ok(None);
         }
-        let areas = areas::of(self.view, InodeId(edge.target))?.unwrap_or(edge.target_areas);
+        let areas = areas::of(&self.view, InodeId(edge.target))?.unwrap_or(edge.target_areas);
         // Below this level no check says where targets of other shards are.
-        let is_hidden = !rights.covers(&areas) && read_meta(self.view)?.level >= LEVEL_NEEDS;
+        let is_hidden = !rights.covers(&areas) && read_meta(&self.view)?.level >= LEVEL_NEEDS;
         Ok(is_hidden.then_some(died_at))
     }
 

@@ -14,7 +14,7 @@ use crate::span;
 /// Replaced blocks one file in writing may leave behind.
 pub(crate) const GARBAGE_BLOCKS_MAX: usize = 256;
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// The file in writing, for its writer and before its deadline.
     pub fn eden(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), Stop> {
         let file = self.local(file)?;
@@ -214,8 +214,8 @@ pub(crate) fn garbage(block: &pb::Block) -> pb::Block {
 }
 
 /// The row of a file in writing, for its writer and before its deadline.
-pub(crate) fn of_writer<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn of_writer(
+    view: &dyn Table,
     file: InodeId,
     cookie: u64,
     now: Time,

@@ -12,7 +12,7 @@ use crate::ops::purge_file;
 use crate::schema::{self, Key};
 use crate::tally::Owner;
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// The living edge under a valid name.
     pub fn edge(&self, directory: InodeId, name: &[u8]) -> Result<Option<pb::EdgeRow>, Stop> {
         check_name(name)?;
@@ -276,8 +276,8 @@ pub(crate) struct Seen {
 ///
 /// The living edge is visible from `created_at` on. Before that, the first death after the instant
 /// decides: the intervals of a name do not overlap (SH-5).
-pub(crate) fn resolve<T: Table + ?Sized>(
-    table: &T,
+pub(crate) fn resolve(
+    table: &dyn Table,
     directory: InodeId,
     name: &[u8],
     at: Time,

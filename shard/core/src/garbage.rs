@@ -43,8 +43,8 @@ pub(crate) fn is_listed_in(row: &pb::EdenRow) -> bool {
 }
 
 /// A page of garbage. It must be signed with the same `cluster`, since an unknown bucket is taken for a disk.
-pub(crate) fn list<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn list(
+    view: &dyn Table,
     op: &pb::ListGarbage,
     cluster: &Cluster,
 ) -> Result<pb::ListGarbageReply, TableError> {
@@ -116,8 +116,8 @@ fn deferring_objects(mut blocks: Vec<pb::GarbageBlock>, cluster: &Cluster) -> Ve
 }
 
 /// What an expired file lists, as far as `spans` goes.
-fn of_file<T: Table + ?Sized>(
-    view: &T,
+fn of_file(
+    view: &dyn Table,
     file: InodeId,
     row: pb::EdenRow,
     spans: &mut usize,
@@ -145,7 +145,7 @@ fn of_file<T: Table + ?Sized>(
     Ok(blocks.into_iter().map(garbage).collect())
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Takes blocks and loans off the lists of a file; of what lives, or has a writer, nothing is forgotten. Returns the blocks
     /// that were not erased, and must be deferred.
     pub fn forget(

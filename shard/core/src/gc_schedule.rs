@@ -4,7 +4,7 @@
 //! deaths write nothing. So what is due is found without a look at any entry.
 
 use eggs_machine::table::{after, scan};
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use crate::context::Context;
@@ -12,7 +12,7 @@ use crate::past::archive;
 use crate::read::page_limit;
 use crate::schema::{self, Key};
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// The collector looks at the directory once the grace has passed since `at` (0: not at all). The caller writes the row.
     pub fn plan_visit(
         &mut self,
@@ -92,7 +92,7 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
     let directories = due.into_iter().map(|(_, directory)| directory.0).collect();
     let mut attribute_shards = Vec::new();
     for (shard, view) in ShardId::all().filter_map(|shard| Some((shard, views(shard)?))) {
-        if !archive::due(view, until, 1)?.is_empty() {
+        if !archive::due(&ByRef(view), until, 1)?.is_empty() {
             attribute_shards.push(shard.0.into());
         }
     }

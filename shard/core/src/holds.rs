@@ -8,7 +8,7 @@
 //! The holder answers programs from memory, so its queued operations bring the inode ids and times that these
 //! have seen.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::lease::{HOLD_PAUSE, RECALL_GRACE, RESERVED_MAX};
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::shard_reply::Result as Reply;
@@ -29,8 +29,8 @@ const RECALLED_MAX: usize = 256;
 const RANGES_MAX: usize = 16;
 
 /// Refuses a request that shows `token`, if another client holds the directory.
-pub(crate) fn check<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn check(
+    view: &dyn Table,
     (directory, row): (InodeId, &pb::DirectoryRow),
     token: u64,
 ) -> Result<(), Stop> {
@@ -42,10 +42,7 @@ pub(crate) fn check<T: Table + ?Sized>(
 }
 
 /// The same for the attributes of a file, which are set by inode. The hold of its directory covers them.
-pub(crate) fn check_file<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
-    file: &pb::FileRow,
-) -> Result<(), Stop> {
+pub(crate) fn check_file(context: &Context<'_, '_>, file: &pb::FileRow) -> Result<(), Stop> {
     let directory = InodeId(file.counted_in);
     if !directory.is_directory() || directory.shard() != context.shard {
         return Ok(());
@@ -54,7 +51,7 @@ pub(crate) fn check_file<T: Table + ?Sized>(
     row.map_or(Ok(()), |row| check(&*context.tx, (directory, &row), context.token))
 }
 
-fn holder<T: Table + ?Sized>(view: &T, row: &pb::DirectoryRow) -> Result<Option<pb::LeaseRow>, TableError> {
+fn holder(view: &dyn Table, row: &pb::DirectoryRow) -> Result<Option<pb::LeaseRow>, TableError> {
     if row.held_by == 0 { Ok(None) } else { schema::get(view, &schema::lease_key(row.held_by)) }
 }
 
@@ -77,6 +74,7 @@ pub fn wanted(reply: &Reply) -> Vec<InodeId> {
 /// The command that asks the holder of a directory to let go. `None`: it was asked already, or there is no
 /// holder.
 pub fn recall_of<T: Table + ?Sized>(view: &T, directory: InodeId) -> Option<pb::ShardCommand> {
+    let view: &dyn Table = &ByRef(view);
     // If the state cannot be read, the next request reports that.
     to_recall(view, directory).ok()??;
     let op = Some(pb::WriteOp { op: Some(Op::RecallHold(pb::RecallHold { directory: directory.0 })) });
@@ -87,8 +85,8 @@ pub fn recall_of<T: Table + ?Sized>(view: &T, directory: InodeId) -> Option<pb::
     })
 }
 
-fn to_recall<T: Table + ?Sized>(
-    view: &T,
+fn to_recall(
+    view: &dyn Table,
     directory: InodeId,
 ) -> Result<Option<(pb::DirectoryRow, pb::LeaseRow)>, TableError> {
     let Some(row) = schema::get(view, &schema::directory_key(directory))? else { return Ok(None) };
@@ -99,7 +97,7 @@ fn to_recall<T: Table + ?Sized>(
 
 /// Refuses to renew a lease whose holder is late with a release (HO-6). It may release and ask again until the
 /// lease ends. The leader decides this and logs the refusal, so it holds at every level.
-pub(crate) fn check_renewal<T: Table + ?Sized>(view: &T, lease: u64, now: Time) -> Result<(), Stop> {
+pub(crate) fn check_renewal(view: &dyn Table, lease: u64, now: Time) -> Result<(), Stop> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     for directory in row.unwrap_or_default().recalled {
         let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(InodeId(directory)))?;
@@ -110,7 +108,7 @@ pub(crate) fn check_renewal<T: Table + ?Sized>(view: &T, lease: u64, now: Time) 
     Ok(())
 }
 
-pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::TakeHold) -> Answer {
+pub(crate) fn take(context: &mut Context<'_, '_>, op: &pb::TakeHold) -> Answer {
     context.own_lease(op.lease)?;
     let (directory, mut row) = context.directory(op.directory)?;
     let is_shared = row.recalled_at != 0 && context.time.since(Time(row.recalled_at)) < HOLD_PAUSE;
@@ -127,7 +125,7 @@ pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb:
     Ok(Written::Hold(pb::HoldReply { attributes, entries, more }))
 }
 
-pub(crate) fn release<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ReleaseHolds) -> Answer {
+pub(crate) fn release(context: &mut Context<'_, '_>, op: &pb::ReleaseHolds) -> Answer {
     let mut lease = context.own_lease(op.lease)?;
     if op.directories.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with("too many holds to release at once").into());
@@ -147,7 +145,7 @@ pub(crate) fn release<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &
     done()
 }
 
-pub(crate) fn recall<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::RecallHold) -> Answer {
+pub(crate) fn recall(context: &mut Context<'_, '_>, op: &pb::RecallHold) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let Some((mut row, mut lease)) = to_recall(&*context.tx, directory)? else { return done() };
     row.recalled_at = context.time.0;
@@ -160,7 +158,7 @@ pub(crate) fn recall<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &p
 }
 
 /// Reserved ids count as gone until they are used, so that they are no weight.
-pub(crate) fn reserve<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ReserveInodes) -> Answer {
+pub(crate) fn reserve(context: &mut Context<'_, '_>, op: &pb::ReserveInodes) -> Answer {
     let mut lease = context.own_lease(op.lease)?;
     let Some(kind) = InodeId(op.like).kind().filter(|_| (1..=RESERVED_MAX).contains(&op.count)) else {
         return Err(ShardError::Malformed.with("inodes to reserve").into());
@@ -190,7 +188,7 @@ fn undoes<V: Copy + PartialEq>(new: Option<V>, seen: V, now: V) -> bool {
     now != seen && new.is_some_and(|new| new != now)
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// A living lease of the client that has sent this operation.
     pub fn own_lease(&self, lease: u64) -> Result<pb::LeaseRow, Stop> {
         let row = living(&*self.tx, lease)?;

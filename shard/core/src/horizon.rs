@@ -7,7 +7,7 @@
 //! forget it there moves it to a new expired row. Such rows have the ids of symlinks, which no other eden file has. They come after all
 //! others, in the order of their times, so a listing stops at the first one that waits, and the search for writers reads none.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
@@ -50,7 +50,7 @@ pub(crate) fn first_deferred_key() -> Vec<u8> {
     schema::eden_key(InodeId::new(InodeType::Symlink, ShardId(0), 0))
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Whether garbage has times, and can be deferred.
     pub fn has_horizon(&self) -> bool {
         self.meta().level >= LEVEL_NEEDS

@@ -3,7 +3,7 @@
 //! The writer has looked at that file before. But a `chmod` may have come since, and mounts of 0.3.0 do not know the rules. A file of
 //! another shard cannot be read here, so the writer's attributes stay then.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::properties::{self, Permissions, Xattrs};
 use eggs_proto::{InodeId, pb, xattrs};
@@ -11,7 +11,7 @@ use eggs_proto::{InodeId, pb, xattrs};
 use crate::context::Context;
 use crate::schema;
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Corrects the attributes that a writer has given.
     pub fn inherit(
         &self,

@@ -63,9 +63,9 @@ pub fn keeps(op: &pb::AwaitChange, reply: &Reply) -> Option<Duration> {
     (is_same && op.wait_ms > 0).then(|| op.kept_for())
 }
 
-pub(crate) fn changes<T: Table + ?Sized>(
+pub(crate) fn changes(
     shard: ShardId,
-    view: &T,
+    view: &dyn Table,
     op: &pb::AwaitChange,
 ) -> Result<pb::AwaitChangeReply, Stop> {
     if op.lease != 0 {
@@ -75,7 +75,7 @@ pub(crate) fn changes<T: Table + ?Sized>(
     Ok(pb::AwaitChangeReply { version, ..Default::default() })
 }
 
-pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::TakeLease) -> Answer {
+pub(crate) fn take(context: &mut Context<'_, '_>, op: pb::TakeLease) -> Answer {
     let pb::TakeLease { lifetime_ms, holder, lingers, token } = op;
     if holder.len() > HOLDER_BYTES_MAX {
         return Err(ShardError::NameTooLong.with("holder of a lease").into());
@@ -83,12 +83,12 @@ pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::
     context.begin_lease(pb::LeaseRow { lifetime_ms, holder, lingers, token, ..Default::default() })
 }
 
-pub(crate) fn renew<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::RenewLease) -> Answer {
+pub(crate) fn renew(context: &mut Context<'_, '_>, op: &pb::RenewLease) -> Answer {
     let row = living(&*context.tx, op.lease)?;
     context.extend_lease(op.lease, pb::LeaseRow { renewals: row.renewals + 1, ..row })
 }
 
-pub(crate) fn end<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::EndLease) -> Answer {
+pub(crate) fn end(context: &mut Context<'_, '_>, op: &pb::EndLease) -> Answer {
     let row = living(&*context.tx, op.lease)?;
     if row.directory != 0 {
         context.store_key(InodeId(row.directory), &row.name, None)?;
@@ -100,7 +100,7 @@ pub(crate) fn end<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::
 
 /// A renewal may have been logged since the timer ran out (LE-1). And the next grant must be later than the `not_after` of every
 /// publication under this lease (LE-2).
-pub(crate) fn expire<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ExpireLease) -> Answer {
+pub(crate) fn expire(context: &mut Context<'_, '_>, op: &pb::ExpireLease) -> Answer {
     let row = living(&*context.tx, op.lease)?;
     if row.renewals != op.renewals || context.time.0 <= row.ends_at {
         return Err(ShardError::Changed.into());
@@ -109,13 +109,13 @@ pub(crate) fn expire<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &p
 }
 
 /// The row of a lease that is not a reader's.
-pub(crate) fn living<T: Table + ?Sized>(view: &T, lease: u64) -> Result<pb::LeaseRow, Stop> {
+pub(crate) fn living(view: &dyn Table, lease: u64) -> Result<pb::LeaseRow, Stop> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     row.filter(|row| row.reader_token == 0).ok_or_else(|| ShardError::LeaseEnded.into())
 }
 
 /// A row that another row names.
-fn named<R: eggs_proto::Message, T: Table + ?Sized>(view: &T, key: &[u8]) -> Result<R, TableError> {
+fn named<R: eggs_proto::Message>(view: &dyn Table, key: &[u8]) -> Result<R, TableError> {
     schema::get(view, key)?.ok_or_else(|| TableError(format!("row {} is missing", key.escape_ascii())))
 }
 
@@ -131,7 +131,7 @@ fn bounded(count: u32, most: u32, what: &str) -> Result<(), pb::Error> {
     Ok(())
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Refuses a publication whose lease may have ended (LE-2). That lease may be of any shard.
     pub fn check_fence(&self, not_after: u64) -> Result<(), ShardError> {
         if not_after != 0 && self.time.0 > not_after { Err(ShardError::Fenced) } else { Ok(()) }

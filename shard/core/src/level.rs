@@ -7,7 +7,7 @@
 
 use std::mem::take;
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::{
     LEVEL, LEVEL_AREAS, LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS, LEVEL_TOTALS,
 };
@@ -23,6 +23,7 @@ use crate::context::read_meta;
 /// # Errors
 /// The state cannot be read.
 pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::ShardCommand>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     let level = cluster.level.min(LEVEL);
     // Nothing goes by the levels before.
     if level < LEVEL_PAST || read_meta(view)?.level >= level {

@@ -29,7 +29,7 @@ fn entry(op: &pb::Purge) -> pb::DeadEntry {
 }
 
 /// Refuses to purge what is still needed. Otherwise the purge keeps the instants of all snapshots readable, whichever the user has named.
-pub(crate) fn check<T: Table + ?Sized>(view: &T, rights: Rights<'_>, op: &mut pb::Purge) -> Result<(), Stop> {
+pub(crate) fn check(view: &dyn Table, rights: Rights<'_>, op: &mut pb::Purge) -> Result<(), Stop> {
     // Commands have no answer below level 4.
     let Some(checked) = &rights.reach.purges else { return Ok(()) };
     unless_spared(op, checked)?;
@@ -52,7 +52,7 @@ pub(crate) fn unless_spared(op: &pb::Purge, checked: &pb::PurgeCheck) -> Result<
 }
 
 /// A file that was linked before a grant can have names outside the area. Only the shard of its anchor knows them all.
-fn has_foreign_link<T: Table + ?Sized>(view: &T, rights: Rights<'_>, anchor: u64) -> Result<bool, Stop> {
+fn has_foreign_link(view: &dyn Table, rights: Rights<'_>, anchor: u64) -> Result<bool, Stop> {
     let links = view.first_rows(schema::CHILD, anchor, LINKS_MAX + 1)?;
     for (key, _) in &links {
         if let Some(Key::Child(_, link)) = Key::parse(key)

@@ -27,8 +27,8 @@ const LINKS_LOOKED_AT_MAX: usize = 1024;
 
 /// The attributes of a link are those of the version that it leads to, and a version has those of its anchor besides. `None`: the version
 /// of that instant (0: now) was collected.
-pub(crate) fn attributes<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn attributes(
+    view: &dyn Table,
     own: pb::Attributes,
     at: Time,
 ) -> Result<Option<pb::Attributes>, TableError> {
@@ -62,7 +62,7 @@ pub(crate) fn check_no_link(inode: InodeId) -> Result<InodeId, pb::Error> {
     Err(pb::Error { message, ..ShardError::Malformed.bare() })
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// The row of a link or version of this shard, if it has an anchor.
     pub fn anchored(&self, inode: InodeId) -> Result<Option<pb::FileRow>, TableError> {
         let row: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(inode))?;

@@ -41,11 +41,7 @@ const ROWS_TO_TRY: usize = 16;
 /// on, because tries read rows in vain where names have very many versions.
 const SINGLE_ROWS_MIN: usize = 16;
 
-pub(crate) fn list<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::List,
-) -> Result<pb::ListReply, Stop> {
+pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb::ListReply, Stop> {
     let directory = local_directory(shard, op.directory)?;
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
     let now = !op.dead && op.at == 0;
@@ -111,7 +107,7 @@ fn check_names(only: &pb::NamesWanted) -> Result<(), pb::Error> {
 }
 
 /// Whether a transaction has taken the step that locks a name, but none that ends the lock. With many transactions, that is assumed.
-pub(crate) fn may_have_locked_names<T: Table + ?Sized>(view: &T) -> Result<bool, TableError> {
+pub(crate) fn may_have_locked_names(view: &dyn Table) -> Result<bool, TableError> {
     let rows = view.page(&[schema::TRANSACTION], &[schema::TRANSACTION + 1], ROWS_AT_ONCE)?;
     let (mut locked, mut ended) = (BTreeSet::new(), BTreeSet::new());
     for (key, _) in &rows {
@@ -125,9 +121,9 @@ pub(crate) fn may_have_locked_names<T: Table + ?Sized>(view: &T) -> Result<bool,
     Ok(rows.len() == ROWS_AT_ONCE || !locked.is_subset(&ended))
 }
 
-struct Page<'a, T: ?Sized> {
+struct Page<'a> {
     shard: ShardId,
-    view: &'a T,
+    view: &'a dyn Table,
     op: &'a pb::List,
     /// Set while only the rows of this name are read.
     name: Option<&'a Bytes>,
@@ -136,7 +132,7 @@ struct Page<'a, T: ?Sized> {
     reply: pb::ListReply,
 }
 
-impl<'a, T: Table + ?Sized> Page<'a, T> {
+impl<'a> Page<'a> {
     /// Runs `list` once for all names, or for each of `List.only` until the page is full.
     fn of_wanted_names(
         &mut self,
@@ -341,7 +337,7 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
     }
 
     /// The living rows of names with the prefix, after the page before.
-    fn living_rows(&self, directory: InodeId, page: usize) -> Rows<'a, T> {
+    fn living_rows(&self, directory: InodeId, page: usize) -> Rows<'a> {
         let prefix = schema::living_key(directory, &self.op.prefix);
         let from = match &self.op.after_name[..] {
             [] => prefix.clone(),
@@ -357,7 +353,7 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
 
     /// The dead rows of names with the prefix, after the page before: for the dead map after a death,
     /// else after a name.
-    fn dead_rows(&self, directory: InodeId, page: usize) -> Rows<'a, T> {
+    fn dead_rows(&self, directory: InodeId, page: usize) -> Rows<'a> {
         let mut prefix = schema::id_key(schema::DEAD, directory.0);
         prefix.extend_from_slice(&self.op.prefix);
         let from = match &self.op.after_name[..] {
@@ -407,8 +403,8 @@ fn not_a_key() -> TableError {
 ///
 /// Every page begins with a seek. If fewer rows are skipped than a seek costs, reading them is cheaper than seeking the next one, and
 /// pages get longer. Otherwise rows are read one by one, each at the place to which the reader skips.
-struct Rows<'a, T: ?Sized> {
-    view: &'a T,
+struct Rows<'a> {
+    view: &'a dyn Table,
     from: Vec<u8>,
     to: Vec<u8>,
     /// How many are read next, and at most.
@@ -425,9 +421,9 @@ struct Rows<'a, T: ?Sized> {
     looked_at: usize,
 }
 
-impl<'a, T: Table + ?Sized> Rows<'a, T> {
+impl<'a> Rows<'a> {
     /// `page`: how many are read first.
-    fn new(view: &'a T, from: Vec<u8>, to: Vec<u8>, page: usize) -> Self {
+    fn new(view: &'a dyn Table, from: Vec<u8>, to: Vec<u8>, page: usize) -> Self {
         let rows = Vec::new().into_iter().peekable();
         let (page_max, read, skipped, singles) = (page.max(ROWS_AT_ONCE), 0, 0, 0);
         Rows { view, from, to, page, page_max, rows, read, skipped, singles, ended: false, looked_at: 0 }

@@ -14,9 +14,9 @@ const ENTRIES_MAX: usize = 1024;
 const EACH_MAX: u32 = 256;
 
 /// `page` is the answer to the request without `ahead`. With the result it still fits a message.
-pub(crate) fn list_ahead<T: Table + ?Sized>(
+pub(crate) fn list_ahead(
     shard: ShardId,
-    view: &T,
+    view: &dyn Table,
     page: &pb::ListReply,
     (ahead, token): (&pb::ListAhead, u64),
 ) -> Result<Vec<pb::ListedAhead>, Stop> {

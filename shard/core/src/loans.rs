@@ -23,7 +23,7 @@ use crate::schema::{self, Key, ShardTable};
 /// Loans that one command ends because their borrowers go. Each may purge a file that has loans itself. The rest become garbage.
 const ENDED_MAX: usize = 1024;
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Adds files of other shards to those of which a file in writing may have loans.
     pub fn list_lenders(&self, row: &mut pb::EdenRow, lenders: &[u64]) -> Result<(), pb::Error> {
         for &lender in lenders {
@@ -104,11 +104,7 @@ pub(crate) fn borrower(file: InodeId, row: &pb::EdenRow) -> u64 {
 }
 
 /// Whether a borrower of the view's shard is published or has a writer, and lists the lender.
-pub(crate) fn is_in_use<T: Table + ?Sized>(
-    view: &T,
-    lender: InodeId,
-    borrower: InodeId,
-) -> Result<bool, TableError> {
+pub(crate) fn is_in_use(view: &dyn Table, lender: InodeId, borrower: InodeId) -> Result<bool, TableError> {
     if let Some(row) = schema::get::<pb::FileRow, _>(view, &schema::file_key(borrower))? {
         return Ok(row.lenders.contains(&lender.0));
     }
@@ -116,9 +112,9 @@ pub(crate) fn is_in_use<T: Table + ?Sized>(
     Ok(row.is_some_and(|row| !row.expired && row.lenders.contains(&lender.0)))
 }
 
-pub(crate) fn states<T: Table + ?Sized>(
+pub(crate) fn states(
     shard: ShardId,
-    view: &T,
+    view: &dyn Table,
     op: &pb::GetLoanStates,
 ) -> Result<pb::GetLoanStatesReply, Stop> {
     let (next_file, mut reply) = (read_meta(view)?.next_file, pb::GetLoanStatesReply::default());
@@ -137,11 +133,7 @@ pub(crate) fn states<T: Table + ?Sized>(
     Ok(reply)
 }
 
-pub(crate) fn list<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::ListLoans,
-) -> Result<pb::ListLoansReply, Stop> {
+pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListLoans) -> Result<pb::ListLoansReply, Stop> {
     let (lender, limit) = (local(shard, op.lender)?, page_limit(op.limit));
     let nameless = file_row(view, lender)?.nameless;
     let from = after(&schema::loan_key(lender, InodeId(op.after_borrower)));

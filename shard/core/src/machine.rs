@@ -38,7 +38,9 @@ impl Machine for ShardMachine {
         command: &[u8],
     ) -> Result<Outcome<Self::Effect>, TableError> {
         let (results, effects) = match pb::ShardCommand::decode_slice(command) {
-            Ok(command) if command.ops.len() <= BATCH_OPS_MAX => self.apply_all(tx, time, command)?,
+            Ok(command) if command.ops.len() <= BATCH_OPS_MAX => {
+                tx.with_dyn(|tx| self.apply_all(tx, time, command))?
+            }
             _ => {
                 let error = ShardError::Malformed.with("command");
                 (vec![result(time, pb::write_result::Result::Error(error))], Vec::new())
@@ -50,9 +52,9 @@ impl Machine for ShardMachine {
 }
 
 impl ShardMachine {
-    fn apply_all<T: Table + ?Sized>(
+    fn apply_all(
         &self,
-        tx: &mut Tx<'_, T>,
+        tx: &mut Tx<'_>,
         time: Time,
         pb::ShardCommand { ops, by, reach }: pb::ShardCommand,
     ) -> Result<(Vec<pb::WriteResult>, Vec<Effect>), TableError> {
@@ -73,8 +75,8 @@ impl ShardMachine {
     }
 }
 
-fn apply_one<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn apply_one(
+    context: &mut Context<'_, '_>,
     mut chosen: pb::ChosenOp,
     reach: Option<&pb::Reach>,
 ) -> Result<pb::WriteResult, TableError> {
@@ -138,8 +140,8 @@ macro_rules! dispatch {
         { $($step:ident $number:literal $step_module:ident::$step_function:ident;)* }
     ) => {
         /// Runs an operation by the table in `eggs_proto`.
-        fn dispatch<T: Table + ?Sized>(
-            context: &mut Context<'_, '_, T>,
+        fn dispatch(
+            context: &mut Context<'_, '_>,
             op: Op,
             choices: &pb::ChosenOp,
         ) -> Result<pb::WriteResult, TableError> {
@@ -162,11 +164,11 @@ eggs_proto::shard_writes!(dispatch);
 /// Runs a coordinator's step unless it has an outcome already, and remembers the outcome, refusals
 /// included (SH-13): the coordinator decides by the first answer, so a repetition, or a duplicate that
 /// comes late, must never do what the first one refused. A hold is no outcome: the coordinator repeats the step.
-fn once<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn once(
+    context: &mut Context<'_, '_>,
     transaction: u64,
     step: Step,
-    run: impl FnOnce(&mut Context<'_, '_, T>) -> Answer,
+    run: impl FnOnce(&mut Context<'_, '_>) -> Answer,
 ) -> Result<pb::WriteResult, TableError> {
     if transaction == 0 {
         return settle(context.time, Err(ShardError::Malformed.with("a step without a transaction").into()));
@@ -187,7 +189,7 @@ fn once<T: Table + ?Sized>(
     Ok(outcome)
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// The remembered outcome of a step.
     pub fn outcome(&self, transaction: u64, step: Step) -> Result<Option<pb::WriteResult>, TableError> {
         match schema::get(&*self.tx, &schema::transaction_key(TransactionId(transaction), step))? {

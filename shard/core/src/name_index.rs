@@ -7,7 +7,7 @@
 
 pub(crate) mod read;
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::{INDEXED_ENTRIES_MIN, LEVEL_NEEDS};
 use eggs_proto::{InodeId, Time, pb};
 
@@ -22,7 +22,7 @@ pub(crate) fn of(row: &pb::DirectoryRow) -> Option<pb::NameIndex> {
     row.tally.as_ref()?.index
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Call it before the living entry is written.
     pub fn index_birth(&mut self, directory: InodeId, name: &[u8], at: Time) -> Result<(), TableError> {
         if !self.index_if_large(directory)? {

@@ -25,7 +25,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(5);
 /// When this many directories are remembered, all are forgotten.
 const DIRECTORIES_MAX: usize = 4096;
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Refuses to take a file from an entry that has this state.
     pub fn check_unlocked(&self, state: Option<pb::VersionState>) -> Result<(), Stop> {
         Ok(state.unwrap_or_default().check_unlocked(self.time)?)
@@ -53,11 +53,7 @@ pub fn questions(write: &pb::Write) -> Vec<pb::AllowLock> {
 ///
 /// # Errors
 /// The user is not a writer of the directory, or the state cannot be read.
-pub fn check_writer<T: Table + ?Sized>(
-    view: &T,
-    reach: &pb::Reach,
-    directory: InodeId,
-) -> Result<(), pb::Error> {
+pub fn check_writer(view: &dyn Table, reach: &pb::Reach, directory: InodeId) -> Result<(), pb::Error> {
     let rights = Rights { reach, role: Role::Writer };
     match crate::areas::of(view, directory).map_err(|error| ShardError::Internal.with(error))? {
         Some(areas) if rights.covers(&areas) => Ok(()),

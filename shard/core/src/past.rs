@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::schema::{self, Key, ShardTable};
 use crate::{read, xattrs};
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Keeps what a change of attributes replaces. The caller writes the inode's row afterwards.
     pub fn keep_attributes(
         &mut self,
@@ -49,8 +49,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 }
 
 /// The attributes of now as they were at an instant (0: now).
-pub(crate) fn at<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn at(
+    view: &dyn Table,
     mut attributes: pb::Attributes,
     at: Time,
 ) -> Result<pb::Attributes, TableError> {
@@ -77,8 +77,8 @@ pub(crate) fn at<T: Table + ?Sized>(
 }
 
 /// The attributes of an inode before `changes`, which are all its A rows. `None` if it was purged.
-fn before_changes<T: Table + ?Sized>(
-    view: &T,
+fn before_changes(
+    view: &dyn Table,
     inode: InodeId,
     changes: &[Row],
 ) -> Result<Option<pb::Attributes>, TableError> {

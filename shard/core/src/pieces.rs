@@ -33,7 +33,7 @@ pub(crate) struct Accepted<'a> {
     lenders: Vec<InodeId>,
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Checks pieces for the end of a file whose spans have `own_size` bytes, and adds them to the sums and lenders in `row`.
     pub fn accept_pieces<'a>(
         &self,
@@ -203,26 +203,22 @@ pub(crate) fn unknown_to_asker(file: InodeId) -> pb::Error {
     pb::Error { message, ..ShardError::Malformed.bare() }
 }
 
-pub(crate) fn get<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::GetPieces,
-) -> Result<pb::GetPiecesReply, Stop> {
+pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPieces) -> Result<pb::GetPiecesReply, Stop> {
     let file = local(shard, op.file)?;
     let composition = file_row(view, file)?.composition;
     Ok(pb::GetPiecesReply { composition, ..page(view, file, op.offset, page_limit(op.limit))? })
 }
 
 /// The sums and the first pieces of a file, without spans.
-pub(crate) fn first<T: Table + ?Sized>(view: &T, file: InodeId) -> Result<pb::Composed, TableError> {
+pub(crate) fn first(view: &dyn Table, file: InodeId) -> Result<pb::Composed, TableError> {
     let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(file))?;
     let pieces = page(view, file, 0, FIRST_PIECES)?.pieces;
     Ok(pb::Composed { composition: row.and_then(|row| row.composition), pieces, ..Default::default() })
 }
 
 /// The pieces from the one that holds `offset` on.
-fn page<T: Table + ?Sized>(
-    view: &T,
+fn page(
+    view: &dyn Table,
     file: InodeId,
     offset: u64,
     limit: usize,
@@ -246,10 +242,7 @@ fn page<T: Table + ?Sized>(
     Ok(page)
 }
 
-pub(crate) fn list_marked<T: Table + ?Sized>(
-    view: &T,
-    op: &pb::ListMarked,
-) -> Result<pb::ListMarkedReply, Stop> {
+pub(crate) fn list_marked(view: &dyn Table, op: &pb::ListMarked) -> Result<pb::ListMarkedReply, Stop> {
     let (limit, from) = (page_limit(op.limit), after(&schema::mark_key(InodeId(op.after_file))));
     let rows = view.page(&from, &prefix_end(&[schema::MARK]), limit + 1)?;
     let mut reply = pb::ListMarkedReply { files: Vec::new(), more: rows.len() > limit };

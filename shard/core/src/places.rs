@@ -12,11 +12,7 @@ use crate::shapes::ALL;
 /// Directories that one page of [`list_policies`] looks at: a few milliseconds.
 const LOOKED_AT_MAX: usize = 1 << 13;
 
-pub(crate) fn get<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::GetPlaces,
-) -> Result<pb::GetPlacesReply, Stop> {
+pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetPlaces) -> Result<pb::GetPlacesReply, Stop> {
     if op.directories.len() > PAGE_ENTRIES_MAX as usize {
         return Err(ShardError::Malformed.with(format_args!("{} directories", op.directories.len())).into());
     }
@@ -32,7 +28,7 @@ pub(crate) fn get<T: Table + ?Sized>(
     Ok(reply)
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Keeps the P row of a directory whose policies are these now (SH-24).
     pub fn note_policies(&mut self, directory: InodeId, row: &pb::DirectoryRow) -> Result<(), TableError> {
         match row.policies {
@@ -44,10 +40,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 }
 
 /// Those that say something themselves, or that have dead entries. The janitor asks for the former each day, so they have an index.
-pub(crate) fn list_policies<T: Table + ?Sized>(
-    view: &T,
-    op: &pb::ListPolicies,
-) -> Result<pb::ListPoliciesReply, Stop> {
+pub(crate) fn list_policies(view: &dyn Table, op: &pb::ListPolicies) -> Result<pb::ListPoliciesReply, Stop> {
     let (mut reply, mut looked_at) = (pb::ListPoliciesReply::default(), 0);
     let is_indexed = !op.with_dead && read_meta(view)?.counted_until == Some(ALL);
     let table = if is_indexed { schema::POLICY } else { schema::DIRECTORY };

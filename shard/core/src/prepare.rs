@@ -2,7 +2,7 @@
 //! good (only the leader has the keys). Everything else is decided when the command is applied.
 
 use bytes::Bytes;
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::{
     BATCH_OPS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX,
 };
@@ -37,6 +37,7 @@ pub fn prepare<T: Table + ?Sized>(
     entropy: &mut dyn FnMut() -> u64,
     cluster: &Cluster,
 ) -> Result<pb::ShardCommand, pb::Error> {
+    let view: &dyn Table = &ByRef(view);
     if write.ops.is_empty() || write.ops.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} operations", write.ops.len())));
     }
@@ -129,9 +130,9 @@ fn removal_of(op: &mut Op) -> Option<&mut pb::Removal> {
     }
 }
 
-struct Preparation<'a, T: ?Sized> {
+struct Preparation<'a> {
     shard: ShardId,
-    view: &'a T,
+    view: &'a dyn Table,
     now: Time,
     entropy: &'a mut dyn FnMut() -> u64,
     cluster: &'a Cluster,
@@ -139,7 +140,7 @@ struct Preparation<'a, T: ?Sized> {
     level: u32,
 }
 
-impl<T: Table + ?Sized> Preparation<'_, T> {
+impl Preparation<'_> {
     fn choose(&mut self, mut op: pb::WriteOp) -> Result<pb::ChosenOp, TableError> {
         let mut chosen = pb::ChosenOp::default();
         if let Some(missing) = op.op.as_ref().and_then(|op| level::missing(self.level, op)) {

@@ -1,6 +1,6 @@
 //! What LinkEden and PutSmall have in common: a file gets its first name, and its row.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
@@ -16,7 +16,7 @@ struct Line {
     anchor: u64,
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// The row of a file that now gets the name that `replaced` has had.
     pub fn published(
         &self,

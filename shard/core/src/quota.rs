@@ -35,8 +35,8 @@ pub type Above<'a> = &'a dyn Fn(InodeId) -> Option<Vec<pb::Quota>>;
 ///
 /// # Errors
 /// The state cannot be read.
-pub fn admit<T: Table + ?Sized>(
-    (shard, view): (ShardId, &T),
+pub fn admit(
+    (shard, view): (ShardId, &dyn Table),
     command: &mut pb::ShardCommand,
     above: Above<'_>,
     (spender, purse): (&mut Spender, &Purse),
@@ -72,7 +72,7 @@ fn too_little_parity(parity_min: u32) -> pb::Error {
     pb::Error { message, ..ShardError::Malformed.bare() }
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Refuses an operation that would add more than its leader has charged, or that has too little parity.
     pub fn check_quotas(&self, op: &Op, chosen: &pb::ChosenOp) -> Result<(), Stop> {
         if let Some(assumed) = &chosen.assumed

@@ -2,7 +2,7 @@
 //! walking in [`crate::walk`].
 
 use eggs_machine::table::{after, prefix_end, scan};
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::{MESSAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
@@ -50,6 +50,7 @@ macro_rules! read {
             op: &Op,
             _now: Time,
         ) -> Result<Reply, TableError> {
+let view: &dyn Table = &ByRef(view);
             let reply = match op {
                 $(Op::$name(op) => answer!($module $function $arguments shard view op).map(Reply::$name),)*
                 $(Op::$other(_))|* => Err(ShardError::Malformed.with("not a read of one shard's rows").into()),
@@ -65,7 +66,7 @@ macro_rules! read {
 
 eggs_proto::shard_requests!(read);
 
-fn check_rows<T: Table + ?Sized>(shard: ShardId, view: &T, op: &pb::Check) -> Result<pb::CheckReply, Stop> {
+fn check_rows(shard: ShardId, view: &dyn Table, op: &pb::Check) -> Result<pb::CheckReply, Stop> {
     Ok(check(shard, view, op)?)
 }
 
@@ -74,6 +75,7 @@ fn check_rows<T: Table + ?Sized>(shard: ShardId, view: &T, op: &pb::Check) -> Re
 /// # Errors
 /// The state cannot be read.
 pub fn expiry<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb::ShardCommand>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     if !expirable(view, now)? {
         return Ok(None);
     }
@@ -91,7 +93,7 @@ pub fn expiry<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb::Shard
 /// This looks at no more rows than the command does. Purged files stay in the table while a disk that has their blocks is away, and
 /// there may be millions of them. When one command does not reach the end of the table, it takes several to go round, and the next
 /// one is due whatever it will find.
-fn expirable<T: Table + ?Sized>(view: &T, now: Time) -> Result<bool, TableError> {
+fn expirable(view: &dyn Table, now: Time) -> Result<bool, TableError> {
     if read_meta(view)?.expire_after != 0 {
         return Ok(true);
     }
@@ -107,7 +109,7 @@ fn expirable<T: Table + ?Sized>(view: &T, now: Time) -> Result<bool, TableError>
     Ok(false)
 }
 
-fn stat<T: Table + ?Sized>(shard: ShardId, view: &T, op: &pb::Stat) -> Result<pb::StatReply, Stop> {
+fn stat(shard: ShardId, view: &dyn Table, op: &pb::Stat) -> Result<pb::StatReply, Stop> {
     let inode = local(shard, op.inode)?;
     let attributes = attributes(view, inode, Time(op.at))?;
     let attributes = attributes.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {inode}")))?;
@@ -115,8 +117,8 @@ fn stat<T: Table + ?Sized>(shard: ShardId, view: &T, op: &pb::Stat) -> Result<pb
 }
 
 /// Of an inode of the view's shard, at an instant (0: now). A removed directory still has them; a file in writing has none.
-pub(crate) fn attributes<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn attributes(
+    view: &dyn Table,
     inode: InodeId,
     at: Time,
 ) -> Result<Option<pb::Attributes>, TableError> {
@@ -125,8 +127,8 @@ pub(crate) fn attributes<T: Table + ?Sized>(
 }
 
 /// The attributes in the inode's own row. `at` is for [`of_directory`].
-pub(crate) fn stored<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn stored(
+    view: &dyn Table,
     inode: InodeId,
     at: Time,
 ) -> Result<Option<pb::Attributes>, TableError> {
@@ -205,13 +207,13 @@ fn of_file(inode: InodeId, row: pb::FileRow) -> pb::Attributes {
 }
 
 /// The row of a published file of the view's shard, which may be nameless.
-pub(crate) fn file_row<T: Table + ?Sized>(view: &T, file: InodeId) -> Result<pb::FileRow, Stop> {
+pub(crate) fn file_row(view: &dyn Table, file: InodeId) -> Result<pb::FileRow, Stop> {
     let row = schema::get(view, &schema::file_key(file))?;
     row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")).into())
 }
 
 /// Whether an inode of the view's shard was purged. One that is not made yet, as far as this replica has come, was not.
-pub(crate) fn is_gone<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<bool, TableError> {
+pub(crate) fn is_gone(view: &dyn Table, inode: InodeId) -> Result<bool, TableError> {
     let key = if inode.is_directory() { schema::directory_key(inode) } else { schema::file_key(inode) };
     if let Some(row) = view.get(&key)? {
         return Ok(inode.is_file() && schema::decode::<pb::FileRow>(row)?.nameless);
@@ -227,11 +229,7 @@ pub(crate) fn not_kept(what: impl std::fmt::Display, oldest: Time) -> pb::Error 
     pb::Error { oldest: oldest.0, ..ShardError::Collected.with(what) }
 }
 
-fn get_spans<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::GetSpans,
-) -> Result<pb::GetSpansReply, Stop> {
+fn get_spans(shard: ShardId, view: &dyn Table, op: &pb::GetSpans) -> Result<pb::GetSpansReply, Stop> {
     let file = links::check_no_link(local(shard, op.file)?)?;
     if file.is_directory() {
         return Err(ShardError::IsDirectory.with(format_args!("inode {file}")).into());
@@ -254,17 +252,13 @@ fn get_spans<T: Table + ?Sized>(
 }
 
 /// The file, when it is being written and is to become a published one.
-pub(crate) fn in_writing<T: Table + ?Sized>(view: &T, file: InodeId) -> Result<pb::EdenRow, Stop> {
+pub(crate) fn in_writing(view: &dyn Table, file: InodeId) -> Result<pb::EdenRow, Stop> {
     let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(file))?;
     let row = row.filter(|row| !row.expired && row.replacement.is_none());
     row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")).into())
 }
 
-fn open_many<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::OpenMany,
-) -> Result<pb::OpenManyReply, Stop> {
+fn open_many(shard: ShardId, view: &dyn Table, op: &pb::OpenMany) -> Result<pb::OpenManyReply, Stop> {
     let (mut reply, mut total) = (pb::OpenManyReply::default(), 0);
     for &inode in op.inodes.iter().take(PAGE_ENTRIES_MAX as usize) {
         let opened = match local(shard, inode).and_then(links::check_no_link) {
@@ -280,7 +274,7 @@ fn open_many<T: Table + ?Sized>(
     Ok(reply)
 }
 
-fn open<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<pb::Opened, TableError> {
+fn open(view: &dyn Table, inode: InodeId) -> Result<pb::Opened, TableError> {
     let Some(attributes) = attributes(view, inode, Time::ZERO)? else {
         let error = ShardError::NotFound.with(format_args!("inode {inode}"));
         return Ok(pb::Opened { error: Some(error), ..Default::default() });
@@ -290,8 +284,8 @@ fn open<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<pb::Opened, Table
 }
 
 /// The first spans and pieces of an inode: a help beside its attributes, so no more than [`FIRST_SPANS_BYTES`] of spans.
-pub(crate) fn first_contents<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn first_contents(
+    view: &dyn Table,
     attributes: &pb::Attributes,
 ) -> Result<pb::Opened, TableError> {
     let inode = InodeId(attributes.linked.map_or(attributes.inode, |linked| linked.version));
@@ -307,18 +301,14 @@ pub(crate) fn first_contents<T: Table + ?Sized>(
 }
 
 /// The span that begins at `offset`.
-pub(crate) fn span_at<T: Table + ?Sized>(
-    view: &T,
-    file: InodeId,
-    offset: u64,
-) -> Result<Option<pb::Span>, TableError> {
+pub(crate) fn span_at(view: &dyn Table, file: InodeId, offset: u64) -> Result<Option<pb::Span>, TableError> {
     let (spans, _) = spans(view, file, offset, 1, usize::MAX)?;
     Ok(spans.into_iter().next().filter(|span| span.offset == offset))
 }
 
 /// The spans from the one that holds `offset` on, and whether there are more.
-pub(crate) fn spans<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn spans(
+    view: &dyn Table,
     file: InodeId,
     offset: u64,
     limit: usize,
@@ -345,7 +335,7 @@ pub(crate) fn page_limit(limit: u32) -> usize {
     }
 }
 
-fn list_eden<T: Table + ?Sized>(view: &T, op: &pb::ListEden) -> Result<pb::ListEdenReply, Stop> {
+fn list_eden(view: &dyn Table, op: &pb::ListEden) -> Result<pb::ListEdenReply, Stop> {
     let limit = page_limit(op.limit);
     let (mut files, mut more, mut total) = (Vec::new(), false, 0);
     let from = after(&schema::eden_key(InodeId(op.after_file)));
@@ -377,11 +367,7 @@ fn list_eden<T: Table + ?Sized>(view: &T, op: &pb::ListEden) -> Result<pb::ListE
 }
 
 /// For the file's writer alone. The certificates are made as the answer leaves.
-fn stat_eden<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::StatEden,
-) -> Result<pb::StatEdenReply, Stop> {
+fn stat_eden(shard: ShardId, view: &dyn Table, op: &pb::StatEden) -> Result<pb::StatEdenReply, Stop> {
     let file = local(shard, op.file)?;
     let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(file))?;
     let row = row.filter(|row| op.cookie != 0 && row.cookie == op.cookie && row.replacement.is_none());

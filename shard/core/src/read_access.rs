@@ -8,7 +8,7 @@
 //!
 //! A pass from below level 4 has no ways. Its user walks through all directories, as with the mode 0711.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::access::Role;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
@@ -39,7 +39,7 @@ pub fn within<'a, T: Table + ?Sized + 'a>(
 ) -> Option<Result<Reply, TableError>> {
     let view = views(shard)?;
     let Some(reach) = reach else { return Some(read()) };
-    let sight = Sight { rights: Rights { reach, role: Role::Reader }, views, view };
+    let sight = Sight { rights: Rights { reach, role: Role::Reader }, views: &views, view: &ByRef(view) };
     Some(match sight.answer(shard, op, read) {
         Ok(reply) => Ok(reply),
         Err(Stop::Refused(error)) => Ok(Reply::Error(error)),
@@ -47,14 +47,14 @@ pub fn within<'a, T: Table + ?Sized + 'a>(
     })
 }
 
-struct Sight<'a, 'r, T: ?Sized, V> {
+struct Sight<'a, 'r, T: ?Sized> {
     rights: Rights<'r>,
-    views: V,
+    views: &'r dyn Fn(ShardId) -> Option<&'a T>,
     /// Of the shard that is asked.
-    view: &'a T,
+    view: &'r dyn Table,
 }
 
-impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, T, V> {
+impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
     fn answer(
         &self,
         shard: ShardId,
@@ -69,7 +69,7 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
             return self.list_way(shard, op).map(Reply::List);
         }
         self.check(op)?;
-        crate::unchecked::check_answer(&self.views, self.rights, op, self.show(op, read()?)?)
+        crate::unchecked::check_answer(self.views, self.rights, op, self.show(op, read()?)?)
     }
 
     fn refuse_if(&self, is_foreign: bool) -> Result<(), Stop> {
@@ -78,13 +78,14 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
 
     /// Whether the inode is known here, and the caller may not read it.
     fn is_foreign(&self, inode: u64) -> Result<bool, TableError> {
-        (self.views)(InodeId(inode).shard()).map_or(Ok(false), |view| self.rights.is_foreign(view, inode))
+        (self.views)(InodeId(inode).shard())
+            .map_or(Ok(false), |view| self.rights.is_foreign(&ByRef(view), inode))
     }
 
     /// Whether the inode is known here, and the caller may read it.
     fn is_own(&self, inode: u64) -> Result<bool, TableError> {
         let Some(view) = (self.views)(InodeId(inode).shard()) else { return Ok(false) };
-        Ok(areas::of(view, InodeId(inode))?.is_some_and(|areas| self.rights.covers(&areas)))
+        Ok(areas::of(&ByRef(view), InodeId(inode))?.is_some_and(|areas| self.rights.covers(&areas)))
     }
 
     /// Whether the inode is a hard link of this shard, to a file that the caller may read.
@@ -199,7 +200,9 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
         if let Some(locked) = rest.first().filter(|_| walk.locked_by != 0) {
             let directory = InodeId(walk.inode);
             let Some(view) = (self.views)(directory.shard()) else { return Ok(true) };
-            let Lookup::Edge(seen) = resolve(view, directory, locked, Time(op.at))? else { return Ok(true) };
+            let Lookup::Edge(seen) = resolve(&ByRef(view), directory, locked, Time(op.at))? else {
+                return Ok(true);
+            };
             return Ok(!self.leads_on(walk.inode, locked, seen.target.0)?);
         }
         let Some(last) = walked.last() else { return Ok(false) };

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use eggs_machine::{Table, TableError, group};
+use eggs_machine::{ByRef, Table, TableError, group};
 use eggs_proto::limits::CLOCK_OFFSET_MAX;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
@@ -135,7 +135,7 @@ pub fn look<'a, T: Table + ?Sized + 'a>(
     }
     read_access::within(reach, views, shard, op, || match op {
         Op::Walk(op) => walk(views, op, cluster).map(|walked| walked.map_or_else(Reply::Error, Reply::Walk)),
-        Op::ListGarbage(op) => crate::garbage::list(view, op, cluster).map(Reply::ListGarbage),
+        Op::ListGarbage(op) => crate::garbage::list(&ByRef(view), op, cluster).map(Reply::ListGarbage),
         Op::ListDue(due) => list_due(views, due).map(Reply::ListDue),
         Op::ListUntold(op) => {
             crate::totals::read::list_unpropagated(views, |_| false, op, now).map(Reply::ListUntold)
@@ -166,7 +166,7 @@ pub fn look_back<'a, T: Table + ?Sized + 'a>(
     if !ahead.is_zero() {
         return Ok(Next::Wait(ahead));
     }
-    let settled = |shard| local(shard).filter(|view| is_settled(*view, at));
+    let settled = |shard| local(shard).filter(|view| is_settled(&ByRef(*view), at));
     if let Some(answer) = look(settled, shard, (op, reach), cluster, now) {
         return answer.map(|answer| Next::Answer(Box::new(answer)));
     }
@@ -178,7 +178,7 @@ pub fn look_back<'a, T: Table + ?Sized + 'a>(
         // Its result may still change. But it shows which other shards must be settled for this walk.
         let view = |shard| {
             let view = led(shard)?;
-            if !is_settled(view, at) {
+            if !is_settled(&ByRef(view), at) {
                 open.borrow_mut().insert(shard);
             }
             Some(view)
@@ -190,7 +190,7 @@ pub fn look_back<'a, T: Table + ?Sized + 'a>(
 
 /// Whether nothing can happen at `at` or before any more, because the shard's own clock is past it. A later instant may
 /// still be that of a write that was proposed and is not applied yet.
-fn is_settled<T: Table + ?Sized>(view: &T, at: Time) -> bool {
+fn is_settled(view: &dyn Table, at: Time) -> bool {
     // If the row cannot be read, the read itself will report that.
     group::clock(view).map_or(true, |clock| clock >= at)
 }

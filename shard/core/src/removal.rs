@@ -30,7 +30,7 @@ pub(crate) fn still_needed(message: &str) -> pb::Error {
     pb::Error { message: message.to_owned(), ..ShardError::Malformed.bare() }
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Whether the collector may take an entry (GC-2, GC-4, GC-5, SH-31), as far as this shard can tell. These rules do not apply to a purge.
     pub fn may_collect(
         &self,
@@ -168,8 +168,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 }
 
 /// Whether nothing is missing that the directory held at an instant (0: now), but for names that lost old versions.
-pub(crate) fn is_whole<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn is_whole(
+    view: &dyn Table,
     directory: InodeId,
     row: &pb::DirectoryRow,
     at: Time,
@@ -178,8 +178,8 @@ pub(crate) fn is_whole<T: Table + ?Sized>(
 }
 
 /// Whether a name that has lost old versions was not there at an instant before the next one came.
-pub(crate) fn is_known<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn is_known(
+    view: &dyn Table,
     directory: InodeId,
     row: &pb::DirectoryRow,
     at: Time,
@@ -188,7 +188,7 @@ pub(crate) fn is_known<T: Table + ?Sized>(
 }
 
 /// Whether it is the instant of a snapshot at which nothing is missing.
-fn is_kept<T: Table + ?Sized>(view: &T, directory: InodeId, at: Time) -> Result<bool, TableError> {
+fn is_kept(view: &dyn Table, directory: InodeId, at: Time) -> Result<bool, TableError> {
     let kept: Option<pb::KeptRow> = schema::get(view, &schema::kept_key(directory))?;
     Ok(kept.is_some_and(|kept| kept.instants.binary_search(&at.0).is_ok()))
 }

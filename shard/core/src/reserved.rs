@@ -36,8 +36,8 @@ pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<W
 }
 
 /// StartEden with `reserve`. The directory only shows the caller's rights, so another client may hold it.
-pub(crate) fn reserve<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+pub(crate) fn reserve(
+    context: &mut Context<'_, '_>,
     op: &pb::StartEden,
     layout: pb::ReservedLayout,
     choices: &pb::ChosenOp,

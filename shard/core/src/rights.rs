@@ -26,7 +26,7 @@ impl Rights<'_> {
     }
 
     /// Whether this shard has the inode, and the caller lacks the role in it.
-    pub fn is_foreign<T: Table + ?Sized>(self, view: &T, inode: u64) -> Result<bool, TableError> {
+    pub fn is_foreign(self, view: &dyn Table, inode: u64) -> Result<bool, TableError> {
         Ok(areas::of(view, InodeId(inode))?.is_some_and(|areas| !self.covers(&areas)))
     }
 
@@ -34,7 +34,7 @@ impl Rights<'_> {
         Caller::refusal_in_area(&self.reach.user, ShardError::Unauthorized.bare(), self.role)
     }
 
-    pub fn check<T: Table + ?Sized>(self, view: &T, inodes: &[u64]) -> Result<(), Stop> {
+    pub fn check(self, view: &dyn Table, inodes: &[u64]) -> Result<(), Stop> {
         for &inode in inodes {
             if self.is_foreign(view, inode)? {
                 return Err(self.refusal().into());
@@ -44,7 +44,7 @@ impl Rights<'_> {
     }
 
     /// Whether the caller may have the contents of a file of any shard.
-    pub fn may_borrow<T: Table + ?Sized>(self, view: &T, file: u64) -> Result<bool, TableError> {
+    pub fn may_borrow(self, view: &dyn Table, file: u64) -> Result<bool, TableError> {
         let reading = Rights { role: Role::Reader, ..self };
         if crate::unchecked::is_closed(view, reading, InodeId(file))? {
             return Ok(false);
@@ -54,13 +54,13 @@ impl Rights<'_> {
     }
 
     /// Whether the caller may act on the file of an identity.
-    pub fn has_identity<T: Table + ?Sized>(self, view: &T, identity: u64) -> Result<bool, TableError> {
+    pub fn has_identity(self, view: &dyn Table, identity: u64) -> Result<bool, TableError> {
         Ok(self.reach.identities.binary_search(&identity).is_ok()
             || self.covers(&areas::of(view, InodeId(identity))?.unwrap_or_default()))
     }
 
     /// For all but the user who has taken it, a lease has ended. For that user it ends with a grant that it has used (AR-4).
-    pub fn check_lease<T: Table + ?Sized>(self, view: &T, lease: u64) -> Result<(), Stop> {
+    pub fn check_lease(self, view: &dyn Table, lease: u64) -> Result<(), Stop> {
         let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
         let is_granted = |&area: &u64| granted(&self.reach.grants, &[area]) >= Role::Writer;
         let is_kept = |row: &pb::LeaseRow| {
@@ -74,18 +74,14 @@ impl Rights<'_> {
 }
 
 /// The area of the grant by which the caller writes in an inode of this shard, or in the file of an identity.
-pub(crate) fn area_of<T: Table + ?Sized>(
-    view: &T,
-    reach: &pb::Reach,
-    subject: u64,
-) -> Result<Option<u64>, TableError> {
+pub(crate) fn area_of(view: &dyn Table, reach: &pb::Reach, subject: u64) -> Result<Option<u64>, TableError> {
     let ticket = reach.identities.binary_search(&subject).ok();
     let of_ticket = ticket.and_then(|at| reach.identity_areas.get(at)).copied().filter(|&area| area != 0);
     let listed = areas::of(view, InodeId(subject))?.unwrap_or_default();
     Ok(of_ticket.or_else(|| writing_area(&reach.grants, &listed)))
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Refuses what the caller may not do, and takes out what it may not claim.
     pub fn check_reach(&self, reach: &pb::Reach, op: &mut Op) -> Result<(), Stop> {
         let (rights, view) = (Rights { reach, role: op.needs().role }, &*self.tx);

@@ -17,11 +17,7 @@ use crate::schema;
 ///
 /// # Errors
 /// The state cannot be read.
-pub fn guard<T: Table + ?Sized>(
-    view: &T,
-    command: &mut pb::ShardCommand,
-    caller: &Caller,
-) -> Result<(), TableError> {
+pub fn guard(view: &dyn Table, command: &mut pb::ShardCommand, caller: &Caller) -> Result<(), TableError> {
     for chosen in &mut command.ops {
         let Some(pb::WriteOp { op: Some(Op::LocalRmdir(op)) }) = &chosen.op else { continue };
         let row = schema::get(view, &schema::directory_key(InodeId(op.target)))?;

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use eggs_machine::table::{after, prefix_end, scan};
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::LEVEL_PLACEHOLDERS;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, pb, spread};
@@ -48,15 +48,12 @@ pub(crate) fn is_counted(meta: &pb::ShardMetaRow, file: InodeId) -> bool {
 }
 
 /// Whether a file is published, or has a writer that may publish it.
-pub(crate) fn is_published_or_writing<T: Table + ?Sized>(
-    view: &T,
-    file: InodeId,
-) -> Result<bool, TableError> {
+pub(crate) fn is_published_or_writing(view: &dyn Table, file: InodeId) -> Result<bool, TableError> {
     Ok(view.get(&schema::file_key(file))?.is_some()
         || schema::get::<pb::EdenRow, _>(view, &schema::eden_key(file))?.is_some_and(|row| !row.expired))
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Counts all spans of a file, or with `sign` -1 those of one that is about to lose them.
     pub fn count_file(&mut self, file: InodeId, sign: i64) -> Result<(), TableError> {
         if !is_counted(self.meta(), file) {
@@ -152,6 +149,7 @@ pub(crate) fn new_domains(meta: &pb::ShardMetaRow, cluster: &Cluster) -> Option<
 /// # Errors
 /// The state cannot be read.
 pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::ShardCommand>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     let meta = read_meta(view)?;
     if meta.level < LEVEL_PLACEHOLDERS || !cluster.is_known() {
         return Ok(None);
@@ -171,6 +169,7 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
 /// # Errors
 /// The state cannot be read.
 pub fn report<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::SpanCounts>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     let (meta, mut counts) = (read_meta(view)?, pb::SpanCounts::default());
     // The shard has never placed a block.
     if meta.next_block == 1 {
@@ -192,10 +191,7 @@ pub fn report<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<p
 }
 
 /// While the shard counts again, files may be missing, or have other shapes by now.
-pub(crate) fn list<T: Table + ?Sized>(
-    view: &T,
-    op: &pb::ListUnderSpread,
-) -> Result<pb::ListUnderSpreadReply, Stop> {
+pub(crate) fn list(view: &dyn Table, op: &pb::ListUnderSpread) -> Result<pb::ListUnderSpreadReply, Stop> {
     let (limit, mut reply) = (page_limit(op.limit), pb::ListUnderSpreadReply::default());
     let subject = Subject::Shape(op.shape.clone().unwrap_or_default());
     let from = after(&schema::listed_key(&subject, InodeId(op.after_file)));

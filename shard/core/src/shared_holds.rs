@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_machine::table::scan;
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::access::Role;
 use eggs_proto::lease::SHARE_MAX;
 use eggs_proto::limits::BATCH_OPS_MAX;
@@ -95,10 +95,10 @@ impl SharedHolds {
     ///
     /// # Errors
     /// The state cannot be read.
-    pub fn lead<T: Table + ?Sized>(
+    pub fn lead(
         &mut self,
         shard: ShardId,
-        view: &T,
+        view: &dyn Table,
         entropy: impl FnOnce() -> u64,
         now: Duration,
     ) -> Result<(), TableError> {
@@ -144,10 +144,10 @@ impl SharedHolds {
     ///
     /// # Errors
     /// The state cannot be read.
-    pub fn grant<T: Table + ?Sized>(
+    pub fn grant(
         &mut self,
         shard: ShardId,
-        view: &T,
+        view: &dyn Table,
         share: &pb::Share,
         reach: Option<&pb::Reach>,
         now: Duration,
@@ -201,7 +201,7 @@ impl SharedHolds {
                 continue;
             };
             if let Some(view) = views(inode.shard()) {
-                homes::set(view, attributes, |file| led.flights.may_change_file(file))?;
+                homes::set(&ByRef(view), attributes, |file| led.flights.may_change_file(file))?;
             }
         }
         Ok(())
@@ -244,10 +244,10 @@ impl SharedHolds {
     ///
     /// # Errors
     /// The state cannot be read.
-    pub fn admit<T: Table + ?Sized>(
+    pub fn admit(
         &mut self,
         shard: ShardId,
-        view: &T,
+        view: &dyn Table,
         command: &mut pb::ShardCommand,
         writer: Option<pb::Reader>,
         now: Duration,
@@ -317,9 +317,9 @@ impl SharedHolds {
 
 impl Led {
     /// Whether the caller may read a directory, and what it shows is not about to change.
-    fn is_quiet<T: Table + ?Sized>(
+    fn is_quiet(
         &self,
-        view: &T,
+        view: &dyn Table,
         directory: InodeId,
         token: u64,
         reach: Option<&pb::Reach>,

@@ -12,10 +12,7 @@ use crate::schema::{self, Key};
 use crate::{block_index, pieces, uncopied};
 
 /// Symlinks are left out: they are never in blocks.
-pub(crate) fn list_files<T: Table + ?Sized>(
-    view: &T,
-    op: &pb::ListFiles,
-) -> Result<pb::ListFilesReply, Stop> {
+pub(crate) fn list_files(view: &dyn Table, op: &pb::ListFiles) -> Result<pb::ListFilesReply, Stop> {
     let limit = page_limit(op.limit);
     let mut reply = pb::ListFilesReply::default();
     let from = after(&schema::file_key(InodeId(op.after_file)));
@@ -51,8 +48,8 @@ pub(crate) fn list_files<T: Table + ?Sized>(
 
 /// Those whose blocks spans have are in an index. Blocks that are being written no span has yet: they are looked for in the
 /// files in writing. So is garbage that may wait for a backup, because its disk is not empty until it is erased (BK-2).
-pub(crate) fn list_service_files<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn list_service_files(
+    view: &dyn Table,
     op: &pb::ListServiceFiles,
 ) -> Result<pb::ListServiceFilesReply, Stop> {
     let limit = page_limit(op.limit);
@@ -89,15 +86,15 @@ pub(crate) fn list_service_files<T: Table + ?Sized>(
 }
 
 /// With what its eden file says.
-fn unpublished<T: Table + ?Sized>(view: &T, listed: pb::ServiceFile) -> Result<pb::ServiceFile, TableError> {
+fn unpublished(view: &dyn Table, listed: pb::ServiceFile) -> Result<pb::ServiceFile, TableError> {
     let row: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(InodeId(listed.file)))?;
     let row = row.ok_or_else(|| TableError("blocks are counted of a file that is not there".to_owned()))?;
     Ok(pb::ServiceFile { deadline: row.deadline, expired: row.expired, ..listed })
 }
 
 /// Files after `after_file` with blocks on a service that B does not count, no more than `limit`.
-fn outside_spans<T: Table + ?Sized>(
-    view: &T,
+fn outside_spans(
+    view: &dyn Table,
     service: BlockServiceId,
     after_file: InodeId,
     to: &[u8],

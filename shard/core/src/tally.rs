@@ -71,8 +71,8 @@ pub(crate) fn weight(child: InodeId, row: &ChildRow) -> Totals {
 }
 
 /// The size of the plain file that a dead entry owns, of whatever shard; 0 if that is not known.
-pub(crate) fn size_of_dead<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn size_of_dead(
+    view: &dyn Table,
     directory: InodeId,
     edge: &pb::DeadEdgeRow,
 ) -> Result<u64, TableError> {
@@ -85,7 +85,7 @@ pub(crate) fn size_of_dead<T: Table + ?Sized>(
     Ok(row.and_then(|row| row.totals).map_or(0, |totals| totals.bytes))
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     pub fn has_totals(&self) -> bool {
         self.meta().level >= LEVEL_TOTALS
     }

@@ -1,6 +1,6 @@
 //! Where new directories go, as the shard of their parent says. The rule is in [`eggs_proto::balance`].
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::balance::{self, SPREAD, has_enough};
 use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::{InodeId, ShardId, pb, xattrs};
@@ -13,6 +13,7 @@ use crate::context::read_meta;
 /// # Errors
 /// The state cannot be read.
 pub fn weight<T: Table + ?Sized>(view: &T) -> Result<u64, TableError> {
+    let view: &dyn Table = &ByRef(view);
     Ok(balance::weight(&read_meta(view)?))
 }
 
@@ -22,8 +23,8 @@ pub(crate) fn spreads(directory: InodeId, row: &pb::DirectoryRow) -> bool {
 }
 
 /// The hint for whoever is about to make a directory in this one. A group that cannot make it alone gives none.
-pub(crate) fn placing<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn placing(
+    view: &dyn Table,
     directory: InodeId,
     row: &pb::DirectoryRow,
     cluster: &Cluster,

@@ -3,7 +3,7 @@
 //! A reader of a file can fetch all of its lenders. So an area does not open the contents of such a file until the janitor has checked
 //! it. The file's attributes are open all along.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
@@ -16,7 +16,7 @@ use crate::schema;
 /// A step of the check looks up this many lenders of one file. It leaves a file with more to the janitor.
 const LOOKED_UP_MAX: usize = 32;
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Whether rows record what reaches out of an area.
     pub fn checks_areas(&self) -> bool {
         self.meta().level >= LEVEL_NEEDS
@@ -63,11 +63,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 }
 
 /// Whether the caller has its role in a file only by areas that have not checked it.
-pub(crate) fn is_closed<T: Table + ?Sized>(
-    view: &T,
-    rights: Rights<'_>,
-    file: InodeId,
-) -> Result<bool, TableError> {
+pub(crate) fn is_closed(view: &dyn Table, rights: Rights<'_>, file: InodeId) -> Result<bool, TableError> {
     let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(file))?;
     let Some(row) = row.filter(|row| !row.unchecked_areas.is_empty()) else { return Ok(false) };
     let checked =
@@ -77,15 +73,15 @@ pub(crate) fn is_closed<T: Table + ?Sized>(
 
 /// Refuses an answer that has pieces of a closed file, since each piece comes with a ticket for its lender.
 pub(crate) fn check_answer<'a, T: Table + ?Sized + 'a>(
-    views: impl Fn(ShardId) -> Option<&'a T>,
+    views: &dyn Fn(ShardId) -> Option<&'a T>,
     rights: Rights<'_>,
     op: &Op,
     reply: Reply,
 ) -> Result<Reply, Stop> {
     for file in files_with_pieces(op, &reply) {
         let Some(view) = views(file.shard()) else { continue };
-        if is_closed(view, rights, file)? {
-            return Err(refusal(view, rights, file)?.into());
+        if is_closed(&ByRef(view), rights, file)? {
+            return Err(refusal(&ByRef(view), rights, file)?.into());
         }
     }
     Ok(reply)
@@ -114,7 +110,7 @@ fn files_with_pieces(op: &Op, reply: &Reply) -> Vec<InodeId> {
 }
 
 /// The janitor comes to a marked file by itself, so the reader should wait for that.
-fn refusal<T: Table + ?Sized>(view: &T, rights: Rights<'_>, file: InodeId) -> Result<pb::Error, TableError> {
+fn refusal(view: &dyn Table, rights: Rights<'_>, file: InodeId) -> Result<pb::Error, TableError> {
     const WHY: &str = "shares contents with files that may be outside the granted directory";
     Ok(if view.get(&schema::mark_key(file))?.is_some() {
         let message = format!("resource busy: inode {file} {WHY}, and waits for the janitor");

@@ -15,7 +15,7 @@ use crate::schema::{self, ShardTable};
 pub(crate) const ROWS_MAX: usize = 4096;
 
 /// `since`, or 0 if the rows may not show all changes from then on. They do only from level 4, which a shard gets later than its cluster.
-pub(crate) fn recorded_since<T: Table + ?Sized>(view: &T, since: u64) -> Result<u64, Stop> {
+pub(crate) fn recorded_since(view: &dyn Table, since: u64) -> Result<u64, Stop> {
     let meta = read_meta(view)?;
     let is_recorded = meta.level >= LEVEL_NEEDS && since > meta.expiries_since;
     Ok(if is_recorded { since } else { 0 })
@@ -23,8 +23,8 @@ pub(crate) fn recorded_since<T: Table + ?Sized>(view: &T, since: u64) -> Result<
 
 /// Whether a file was published or has got other spans at `since` or later, and has a span that is only on disks. It counts the spans
 /// that it reads in `rows`.
-pub(crate) fn is_listed<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn is_listed(
+    view: &dyn Table,
     (file, row): (InodeId, &pb::FileRow),
     since: u64,
     rows: &mut usize,
@@ -41,7 +41,7 @@ pub(crate) fn is_listed<T: Table + ?Sized>(
     Ok(is_uncopied)
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Records when a file is published whose holder has shown an earlier time.
     pub fn note_queued(&self, row: &mut pb::FileRow) {
         if self.meta().level >= LEVEL_NEEDS && row.changed_at < self.time.0 {

@@ -2,7 +2,7 @@
 //!
 //! A shard does not know whether a directory has versioning, because that is inherited. It only stores what the entries say.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
@@ -69,7 +69,7 @@ pub(crate) fn is_object(row: &pb::EdgeRow) -> bool {
     InodeId(row.target).is_file() && !row.placeholder
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// As [`Context::directory`], but it may be removed: versions outlive their directory.
     pub fn directory_of_versions(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
         let directory = local_directory(self.shard, id)?;

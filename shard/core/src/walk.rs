@@ -1,6 +1,6 @@
 //! Walking a path as far as this host leads its shards: one look-up per component.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::WALK_COMPONENTS_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb, policy};
 
@@ -31,7 +31,7 @@ pub fn walk<'a, T: Table + ?Sized + 'a>(
 }
 
 fn walk_one<'a, T: Table + ?Sized + 'a>(
-    views: &impl Fn(ShardId) -> Option<&'a T>,
+    views: &dyn Fn(ShardId) -> Option<&'a T>,
     walk: &pb::Walk,
     cluster: &Cluster,
 ) -> Result<Result<pb::WalkReply, pb::Error>, TableError> {
@@ -40,22 +40,22 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
         return Ok(Err(ShardError::Malformed
             .with(format_args!("walk of {} components from {start}", walk.components.len()))));
     }
-    let Some(mut view) = views(start.shard()) else {
+    let Some(mut view) = views(start.shard()).map(ByRef) else {
         return Ok(Err(ShardError::NotLeader.with(format_args!("shard {}", start.shard()))));
     };
     let mut reply = pb::WalkReply { inode: start.0, ..Default::default() };
     let at = Time(walk.at);
-    if !at.is_unset() && read::is_gone(view, start)? {
+    if !at.is_unset() && read::is_gone(&view, start)? {
         // It comes from a name of another shard, which does not know.
         reply.stopped = Some(read::not_kept(format_args!("inode {start}"), at.next()));
         return Ok(Ok(reply));
     }
     let mut policies = pb::Policies::default();
-    let mut directory = enter(view, start, &mut policies)?;
+    let mut directory = enter(&view, start, &mut policies)?;
     let mut led = true;
     for name in &walk.components {
         let here = InodeId(reply.inode);
-        let seen = match next(view, here, directory.as_ref(), name, walk) {
+        let seen = match next(&view, here, directory.as_ref(), name, walk) {
             Ok(seen) => seen,
             // Programs of 0.2.0 try again only if the whole request is refused.
             Err(Stop::Refused(error)) if error.held != 0 => return Ok(Err(error)),
@@ -70,9 +70,9 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
             reply.locked_by = locked_by;
             break;
         }
-        let there = views(target.shard());
+        let there = views(target.shard()).map(ByRef);
         // It was moved away from here, and purged elsewhere.
-        if let Some(there) = there
+        if let Some(there) = &there
             && !at.is_unset()
             && read::is_gone(there, target)?
         {
@@ -91,18 +91,18 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
             break;
         };
         view = there;
-        directory = enter(view, target, &mut policies)?;
+        directory = enter(&view, target, &mut policies)?;
     }
     if led {
-        describe(view, walk, directory, cluster, &mut reply)?;
+        describe(&view, walk, directory, cluster, &mut reply)?;
     }
     reply.policies = Some(policies);
     Ok(Ok(reply))
 }
 
 /// Reads a directory that the walk comes to and takes in its policies.
-fn enter<T: Table + ?Sized>(
-    view: &T,
+fn enter(
+    view: &dyn Table,
     inode: InodeId,
     policies: &mut pb::Policies,
 ) -> Result<Option<pb::DirectoryRow>, TableError> {
@@ -117,8 +117,8 @@ fn enter<T: Table + ?Sized>(
 }
 
 /// The edge under `name`, locked only by moves the asker knows nothing of; or why there is no way.
-fn next<T: Table + ?Sized>(
-    view: &T,
+fn next(
+    view: &dyn Table,
     here: InodeId,
     row: Option<&pb::DirectoryRow>,
     name: &[u8],
@@ -177,8 +177,8 @@ fn next<T: Table + ?Sized>(
 }
 
 /// Attributes and spans of the inode where the walk ended.
-fn describe<T: Table + ?Sized>(
-    view: &T,
+fn describe(
+    view: &dyn Table,
     walk: &pb::Walk,
     directory: Option<pb::DirectoryRow>,
     cluster: &Cluster,

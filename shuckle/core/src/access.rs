@@ -93,7 +93,7 @@ pub(crate) fn access_of(meta: &pb::RegistryMetaRow) -> pb::Access {
 }
 
 /// How many could get in, about: `now` is not the time by which invitations end. Only the service knows who speaks plain text.
-pub(crate) fn access_counts<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::AccessCounts, TableError> {
+pub(crate) fn access_counts(view: &dyn Table, now: Time) -> Result<pb::AccessCounts, TableError> {
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let users = schema::count_users(view)?;
     let invitations = schema::invitations(view)?;
@@ -102,7 +102,7 @@ pub(crate) fn access_counts<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb
 }
 
 /// Checks a request about users or invitations, or to close the cluster.
-pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> {
     upgraded(view, "users, invitations and a closed cluster are")?;
     match &command {
         Command::AddUser(op) => {
@@ -122,7 +122,7 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<S
 }
 
 /// RG-24.
-pub(crate) fn close<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<Reply, Stop> {
+pub(crate) fn close(tx: &mut Tx<'_>) -> Result<Reply, Stop> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     put(tx, &pb::RegistryMetaRow { closed: true, ..meta })
 }
@@ -131,7 +131,7 @@ pub(crate) fn close<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<Reply, Stop
 ///
 /// After an old backup was restored, this goes up by more than one. Passes of any epoch up to the new one may be in use then, so the
 /// numbers of all removed users stay on the list until those have ended.
-pub(crate) fn raise_epoch<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::RaiseEpoch) -> Result<Reply, Stop> {
+pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, Stop> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.epoch > meta.epoch {
         if op.epoch - meta.epoch > 1 {
@@ -147,7 +147,7 @@ pub(crate) fn raise_epoch<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::RaiseEp
 }
 
 /// Stores the row, and answers with what the ports must know from now on.
-pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, meta: &pb::RegistryMetaRow) -> Result<Reply, Stop> {
+pub(crate) fn put(tx: &mut Tx<'_>, meta: &pb::RegistryMetaRow) -> Result<Reply, Stop> {
     tx.put(schema::META, meta.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered { access: Some(access_of(meta)), refresh_map: false }))
 }
@@ -159,9 +159,9 @@ impl Health {
     }
 
     /// The next epoch, if the present one is over, or if a pass is of a later one. Open clusters stay in theirs.
-    pub(crate) fn next_epoch<T: Table + ?Sized>(
+    pub(crate) fn next_epoch(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         now: Time,
     ) -> Result<Option<pb::RaiseEpoch>, TableError> {
         let meta = schema::meta(view)?.filter(|meta| meta.closed);

@@ -3,7 +3,7 @@
 //! A signature of S3 can be checked only with the secret itself, so a hash would not do. The secret follows from the key's id and the
 //! cluster secret, and no row, log or snapshot has it.
 
-use eggs_machine::{Table, TableError, Tx};
+use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::access::Role;
 use eggs_proto::limits::{LEVEL_AREAS, LEVEL_NEEDS};
 use eggs_proto::names::{ANONYMOUS, ANONYMOUS_HISTORY};
@@ -25,7 +25,7 @@ const SECRET_BYTES: usize = 20;
 const NOBODY: u32 = 65534;
 
 /// Checks a request to add or remove a key.
-pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> {
     level::reached(view, LEVEL_AREAS, "access keys are")?;
     match &command {
         Command::AddAccessKey(op) if validate::access_key(op)?.umask.is_some() => {
@@ -38,11 +38,7 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<S
 }
 
 /// The answer lacks the secret, because the log remembers it.
-pub(crate) fn add<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    time: Time,
-    op: &pb::AddAccessKey,
-) -> Result<Reply, Stop> {
+pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddAccessKey) -> Result<Reply, Stop> {
     let key = pb::AccessKey { added_at: time.0, ..validate::access_key(op)?.clone() };
     let user = users::with_rights(tx, &key.user)?;
     if schema::access_key(tx, &key.id)?.is_some() {
@@ -64,14 +60,14 @@ fn with_owner(key: pb::AccessKey, of_user: Option<pb::Owner>) -> pb::AccessKey {
     }
 }
 
-pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveAccessKey) -> Result<Reply, Stop> {
+pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveAccessKey) -> Result<Reply, Stop> {
     find(tx, &op.id)?;
     tx.delete(schema::access_key_key(&op.id))?;
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-pub(crate) fn remove_if<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
+pub(crate) fn remove_if(
+    tx: &mut Tx<'_>,
     has_ended: impl Fn(&pb::AccessKey) -> bool,
 ) -> Result<(), TableError> {
     for key in schema::access_keys(tx)?.into_iter().filter(has_ended) {
@@ -80,7 +76,7 @@ pub(crate) fn remove_if<T: Table + ?Sized>(
     Ok(())
 }
 
-pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListAccessKeys) -> Result<Reply, Stop> {
+pub(crate) fn list(view: &dyn Table, op: &pb::ListAccessKeys) -> Result<Reply, Stop> {
     let mut keys = schema::access_keys(view)?;
     if !op.user.is_empty() {
         users::find(view, &op.user)?;
@@ -93,7 +89,7 @@ pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListAccessKeys) -> Resu
     Ok(Reply::AccessKeys(pb::AccessKeys { keys }))
 }
 
-pub(crate) fn find<T: Table + ?Sized>(view: &T, id: &str) -> Result<pb::AccessKey, Stop> {
+pub(crate) fn find(view: &dyn Table, id: &str) -> Result<pb::AccessKey, Stop> {
     Ok(schema::access_key(view, id)?.ok_or_else(missing)?)
 }
 
@@ -118,11 +114,12 @@ pub fn get_access_key<T: Table + ?Sized>(
     cluster_secret: &[u8; 32],
     epoch: u64,
 ) -> Result<Reply, TableError> {
+    let view: &dyn Table = &ByRef(view);
     open(view, op, cluster_secret, epoch).map(Reply::AccessKey).or_else(Stop::reply)
 }
 
-fn open<T: Table + ?Sized>(
-    view: &T,
+fn open(
+    view: &dyn Table,
     op: &pb::GetAccessKey,
     cluster_secret: &[u8; 32],
     epoch: u64,

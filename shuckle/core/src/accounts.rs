@@ -13,22 +13,18 @@ use crate::machine::Stop;
 use crate::{access, level, schema, users, validate};
 
 /// Refuses an owner or an expiry while replicas may run that would not store it.
-pub(crate) fn check_level<T: Table + ?Sized>(view: &T) -> Result<(), Stop> {
+pub(crate) fn check_level(view: &dyn Table) -> Result<(), Stop> {
     level::reached(view, LEVEL_NEEDS, "users with a uid or an expiry are")
 }
 
 /// Checks a request to change a user.
-pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::SetUser) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::SetUser) -> Result<Step, Stop> {
     check_level(view)?;
     validate::user_name(&op.name)?;
     Ok(log(Command::SetUser(op.clone())))
 }
 
-pub(crate) fn set<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    time: Time,
-    op: &pb::SetUser,
-) -> Result<Reply, Stop> {
+pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetUser) -> Result<Reply, Stop> {
     let mut meta = level::meta_at_needs(tx)?;
     let mut user = users::find(tx, &op.name)?;
     if op.owner.is_some() || op.clears_owner {
@@ -67,15 +63,12 @@ fn is_over(expires_at: u64, time: Time) -> bool {
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn due_expiry<T: Table + ?Sized>(
-    view: &T,
-    time: Time,
-) -> Result<Option<pb::RegistryCommand>, TableError> {
+pub fn due_expiry(view: &dyn Table, time: Time) -> Result<Option<pb::RegistryCommand>, TableError> {
     let is_due = schema::meta(view)?.is_some_and(|meta| is_over(meta.next_expiry, time));
     Ok(is_due.then_some(pb::RegistryCommand { command: Some(Command::ExpireUsers(true)), audit: None }))
 }
 
-pub(crate) fn expire<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time) -> Result<Reply, Stop> {
+pub(crate) fn expire(tx: &mut Tx<'_>, time: Time) -> Result<Reply, Stop> {
     let mut meta = level::meta_at_needs(tx)?;
     meta.next_expiry = 0;
     for (name, mut user) in schema::users(tx)? {
@@ -90,10 +83,7 @@ pub(crate) fn expire<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time) -> Resul
 }
 
 /// Stores the uses that ride on the command for a new epoch, so that they need no entry of their own in the log.
-pub(crate) fn store_uses<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    used: Vec<pb::User>,
-) -> Result<(), TableError> {
+pub(crate) fn store_uses(tx: &mut Tx<'_>, used: Vec<pb::User>) -> Result<(), TableError> {
     for pb::User { name, used_at, .. } in used {
         if let Some(user) =
             schema::user(tx, &name)?.filter(|user| is_later_use(used_at, user.added_at, user.used_at))
@@ -124,7 +114,7 @@ impl Health {
     }
 
     /// All users by name, also with the uses that are not stored yet.
-    pub(crate) fn list_users<T: Table + ?Sized>(&self, view: &T) -> Result<pb::ListUsersReply, TableError> {
+    pub(crate) fn list_users(&self, view: &dyn Table) -> Result<pb::ListUsersReply, TableError> {
         let mut list = users::list(view)?;
         for user in &mut list.users {
             let noted = self.uses.get(&user.name).map_or(0, |time| time.0);

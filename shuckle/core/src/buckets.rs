@@ -40,9 +40,9 @@ impl BucketHosts {
 
 impl Health {
     /// RG-3: a bucket may move to another address, but not while a host serves it at the old one. Each would lack what the other gets.
-    pub(crate) fn one_bucket<T: Table + ?Sized>(
+    pub(crate) fn one_bucket(
         &self,
-        view: &T,
+        view: &dyn Table,
         row: &pb::BlockServiceRow,
         address: &str,
         report: &pb::BlockServiceReport,
@@ -91,7 +91,7 @@ impl Health {
 }
 
 /// Refuses a new block service that does not fit the others. Spans in a bucket have no parity, so no disk may have its class.
-pub(crate) fn admit<T: Table + ?Sized>(view: &T, new: &pb::BlockServiceReport) -> Result<(), Stop> {
+pub(crate) fn admit(view: &dyn Table, new: &pb::BlockServiceReport) -> Result<(), Stop> {
     if new.storage_class != u32::from(CLASS_CLOUD) {
         return Ok(());
     }

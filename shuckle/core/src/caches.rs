@@ -42,9 +42,9 @@ pub fn group_secret(cluster_secret: &[u8], group: u64) -> [u8; 32] {
 }
 
 impl Health {
-    pub(crate) fn list_caches<T: Table + ?Sized>(
+    pub(crate) fn list_caches(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         op: &pb::ListCaches,
         now: Time,
     ) -> Result<Step, Stop> {

@@ -264,13 +264,13 @@ impl Health {
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn first_quota<T: Table + ?Sized>(view: &T) -> Result<Option<pb::RegistryCommand>, TableError> {
+pub fn first_quota(view: &dyn Table) -> Result<Option<pb::RegistryCommand>, TableError> {
     let is_due = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS && !meta.has_quotas);
     let command = Some(pb::registry_command::Command::NoteQuotas(true));
     Ok(is_due.then_some(pb::RegistryCommand { command, audit: None }))
 }
 
-pub(crate) fn note_quotas<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<Reply, Stop> {
+pub(crate) fn note_quotas(tx: &mut Tx<'_>) -> Result<Reply, Stop> {
     let meta = schema::meta(tx)?.filter(|meta| meta.level >= LEVEL_NEEDS);
     let meta = meta.ok_or_else(|| RegistryError::Malformed.with("command"))?;
     tx.put(schema::META, pb::RegistryMetaRow { has_quotas: true, ..meta }.encode_to_vec())?;

@@ -39,7 +39,7 @@ fn own_id(user: &str, asked: &str) -> String {
 }
 
 /// Refuses what a limited caller may not do with keys and grants.
-pub(crate) fn check<T: Table + ?Sized>(view: &T, op: &Op, caller: &Caller) -> Result<(), Stop> {
+pub(crate) fn check(view: &dyn Table, op: &Op, caller: &Caller) -> Result<(), Stop> {
     match op {
         Op::AddAccessKey(op) => check_new_key(view, &op.key.clone().unwrap_or_default(), caller),
         Op::ListAccessKeys(op) => check_own(view, &op.user, caller).map(drop),
@@ -53,7 +53,7 @@ pub(crate) fn check<T: Table + ?Sized>(view: &T, op: &Op, caller: &Caller) -> Re
 }
 
 /// Returns the row of the caller, if `name` is its name. Its pass may be a few seconds older than a new user with that name.
-fn check_own<T: Table + ?Sized>(view: &T, name: &str, caller: &Caller) -> Result<pb::UserRow, Stop> {
+fn check_own(view: &dyn Table, name: &str, caller: &Caller) -> Result<pb::UserRow, Stop> {
     let row = if caller.user() == Some(name) { schema::user(view, name)? } else { None };
     let why =
         || format!("managing these access keys needs the role admin, and {} is no admin", caller.name());
@@ -61,7 +61,7 @@ fn check_own<T: Table + ?Sized>(view: &T, name: &str, caller: &Caller) -> Result
         .ok_or_else(|| denied(&why()))
 }
 
-fn check_new_key<T: Table + ?Sized>(view: &T, key: &pb::AccessKey, caller: &Caller) -> Result<(), Stop> {
+fn check_new_key(view: &dyn Table, key: &pb::AccessKey, caller: &Caller) -> Result<(), Stop> {
     let user = check_own(view, &key.user, caller)?;
     let asked = pb::Owner { uid: key.uid, gid: key.gid };
     if let Some(own) = user.owner.filter(|own| asked != *own && asked != pb::Owner::default()) {
@@ -78,7 +78,7 @@ fn check_new_key<T: Table + ?Sized>(view: &T, key: &pb::AccessKey, caller: &Call
     Ok(())
 }
 
-fn check_grant<T: Table + ?Sized>(view: &T, op: &pb::SetGrant, caller: &Caller) -> Result<(), Stop> {
+fn check_grant(view: &dyn Table, op: &pb::SetGrant, caller: &Caller) -> Result<(), Stop> {
     let area = grants::area_of(view, op.directory)?.map(|area| area.number);
     if caller.role_in(area.as_slice()) < Role::Admin {
         let error = RegistryError::Unauthorized.bare();

@@ -16,7 +16,7 @@ use crate::{level, schema};
 /// Each has up to two snapshots with instants of their own.
 const EXPORTS_MAX: usize = 64;
 
-pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeExport) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::ChangeExport) -> Result<Step, Stop> {
     level::reached(view, LEVEL_TIERS, "exports are")?;
     match &op.change {
         Some(Change::Add(export))
@@ -41,12 +41,12 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeExport) -> Res
     Ok(log(Command::ChangeExport(op.clone())))
 }
 
-pub(crate) fn list<T: Table + ?Sized>(view: &T) -> Result<Reply, Stop> {
+pub(crate) fn list(view: &dyn Table) -> Result<Reply, Stop> {
     Ok(Reply::Exports(pb::Exports { exports: schema::exports(view)? }))
 }
 
 /// The exports for the map. Those that work are left out, since each of their rounds would change its version.
-pub(crate) fn behind<T: Table + ?Sized>(view: &T) -> Result<Vec<pb::Export>, TableError> {
+pub(crate) fn behind(view: &dyn Table) -> Result<Vec<pb::Export>, TableError> {
     let mut exports = schema::exports(view)?;
     exports.retain(|export| !export.problem.is_empty() || export.complete_at == 0);
     for export in &mut exports {
@@ -69,12 +69,7 @@ fn reported(known: pb::Export, report: pb::Export, level: u32) -> pb::Export {
 }
 
 /// The row of a new export. A copy of a cluster takes an export over by adding it again. That keeps the id, which its objects have.
-fn added<T: Table + ?Sized>(
-    view: &T,
-    all: &[pb::Export],
-    new: pb::Export,
-    now: Time,
-) -> Result<pb::Export, Stop> {
+fn added(view: &dyn Table, all: &[pb::Export], new: pb::Export, now: Time) -> Result<pb::Export, Stop> {
     let pb::Export { directory, path, bucket, .. } = new;
     let same = all.iter().find(|known| known.directory == directory && known.bucket == bucket);
     // No row has an outcome below `LEVEL_NEEDS`.
@@ -94,11 +89,7 @@ fn added<T: Table + ?Sized>(
 }
 
 /// Answers the export that it is about.
-pub(crate) fn change<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    now: Time,
-    op: pb::ChangeExport,
-) -> Result<Reply, Stop> {
+pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeExport) -> Result<Reply, Stop> {
     let all = schema::exports(tx)?;
     let level = schema::meta(tx)?.map_or(0, |meta| meta.level);
     let find = |id: u64| {

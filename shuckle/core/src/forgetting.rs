@@ -14,9 +14,9 @@ use crate::validate;
 impl Health {
     /// Checks what is known only from heartbeats. Whether the disks are decommissioned is checked when the command is
     /// applied, too.
-    pub(crate) fn forget_block_services<T: Table + ?Sized>(
+    pub(crate) fn forget_block_services(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         op: &pb::ForgetBlockServices,
         now: Time,
     ) -> Result<Step, Stop> {

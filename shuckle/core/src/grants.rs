@@ -27,18 +27,18 @@ fn whole() -> pb::Area {
     pb::Area { number: 0, directory: InodeId::ROOT.0, path, state, grants: 0, ..Default::default() }
 }
 
-fn area<T: Table + ?Sized>(view: &T, number: u64) -> Result<Option<pb::Area>, TableError> {
+fn area(view: &dyn Table, number: u64) -> Result<Option<pb::Area>, TableError> {
     if number == 0 { Ok(Some(whole())) } else { schema::area(view, number) }
 }
 
 /// The area of a directory. One that is being cleared does not count, because its marks are partly gone.
-pub(crate) fn area_of<T: Table + ?Sized>(view: &T, directory: u64) -> Result<Option<pb::Area>, TableError> {
+pub(crate) fn area_of(view: &dyn Table, directory: u64) -> Result<Option<pb::Area>, TableError> {
     let mut all = [whole()].into_iter().chain(schema::areas(view)?);
     Ok(all.find(|area| area.directory == directory && area.state() != AreaState::Clearing))
 }
 
 /// Checks a request to grant or revoke.
-pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::SetGrant) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::SetGrant) -> Result<Step, Stop> {
     level::reached(view, LEVEL_AREAS, "grants are")?;
     if op.user == ANONYMOUS_HISTORY {
         level::reached(view, LEVEL_NEEDS, "public snapshots are")?;
@@ -55,7 +55,7 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::SetGrant) -> Result<
 }
 
 /// Checks the janitor's report.
-pub(crate) fn request_finish<T: Table + ?Sized>(view: &T, op: pb::FinishArea) -> Result<Step, Stop> {
+pub(crate) fn request_finish(view: &dyn Table, op: pb::FinishArea) -> Result<Step, Stop> {
     level::reached(view, LEVEL_AREAS, "grants are")?;
     if op.checked != 0 {
         level::reached(view, LEVEL_NEEDS, "checks of areas are")?;
@@ -65,11 +65,7 @@ pub(crate) fn request_finish<T: Table + ?Sized>(view: &T, op: pb::FinishArea) ->
     Ok(log(Command::FinishArea(pb::FinishArea { unchecked, ..op })))
 }
 
-pub(crate) fn set<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    time: Time,
-    op: &pb::SetGrant,
-) -> Result<Reply, Stop> {
+pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetGrant) -> Result<Reply, Stop> {
     validate::set_grant(op)?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if let Some(group) = op.user.strip_prefix(GROUP_PREFIX) {
@@ -95,8 +91,8 @@ pub(crate) fn set<T: Table + ?Sized>(
 }
 
 /// Changes the grants of a user or group, and the area. Returns the grant that was there.
-pub(crate) fn change<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
+pub(crate) fn change(
+    tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
     grants: &mut Vec<pb::Grant>,
     op: &pb::SetGrant,
@@ -122,8 +118,8 @@ pub(crate) fn change<T: Table + ?Sized>(
     Ok(old)
 }
 
-fn check_room<T: Table + ?Sized>(
-    view: &T,
+fn check_room(
+    view: &dyn Table,
     meta: &pb::RegistryMetaRow,
     grants: &[pb::Grant],
     is_new_area: bool,
@@ -142,8 +138,8 @@ fn check_room<T: Table + ?Sized>(
 }
 
 /// Stores the area of a grant, which may be a new one, and returns its number. The same grant again has the tree marked again.
-fn keep<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
+fn keep(
+    tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
     area: Option<pb::Area>,
     op: &pb::SetGrant,
@@ -167,8 +163,8 @@ fn keep<T: Table + ?Sized>(
 }
 
 /// Subtracts ended grants from the counts. The janitor then clears each area that has lost its last grant.
-pub(crate) fn release<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
+pub(crate) fn release(
+    tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
     grants: &[pb::Grant],
 ) -> Result<(), TableError> {
@@ -184,7 +180,7 @@ pub(crate) fn release<T: Table + ?Sized>(
     Ok(())
 }
 
-pub(crate) fn finish<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::FinishArea) -> Result<Reply, Stop> {
+pub(crate) fn finish(tx: &mut Tx<'_>, op: pb::FinishArea) -> Result<Reply, Stop> {
     let key = schema::area_key(op.number);
     let has_checks = schema::meta(tx)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS);
     match schema::area(tx, op.number)?.filter(|area| area.state == op.done) {
@@ -205,7 +201,7 @@ pub(crate) fn finish<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::FinishArea) 
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListGrants) -> Result<Reply, Stop> {
+pub(crate) fn list(view: &dyn Table, op: &pb::ListGrants) -> Result<Reply, Stop> {
     let mut role = UserRole::Unspecified;
     let (users, groups) = match (&op.user[..], op.user.strip_prefix(GROUP_PREFIX)) {
         // The caller has the cluster secret, or runs the cluster.
@@ -226,8 +222,8 @@ pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListGrants) -> Result<R
 }
 
 /// The grants of some users, with their areas.
-pub(crate) fn described<'a, T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn described<'a>(
+    view: &dyn Table,
     users: impl IntoIterator<Item = (&'a str, &'a [pb::Grant])>,
 ) -> Result<pb::Grants, TableError> {
     let (mut all, mut numbers) = (pb::Grants::default(), BTreeSet::new());

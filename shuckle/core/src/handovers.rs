@@ -37,7 +37,7 @@ pub(crate) fn bind(op: &mut pb::ChangeHandover, caller: &Caller, has_secret: boo
     handover.grants = [caller.grants(), &[pb::Grant { area: 0, role: role.into() }]].concat();
 }
 
-pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeHandover) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::ChangeHandover) -> Result<Step, Stop> {
     level::reached(view, LEVEL_NEEDS, "handovers of settings are")?;
     let is_valid = match &op.change {
         Some(Change::Add(handover) | Change::Remove(handover)) => {
@@ -60,14 +60,14 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeHandover) -> R
     Ok(log(Command::ChangeHandover(op.clone())))
 }
 
-pub(crate) fn unfinished<T: Table + ?Sized>(view: &T) -> Result<Vec<pb::Handover>, TableError> {
+pub(crate) fn unfinished(view: &dyn Table) -> Result<Vec<pb::Handover>, TableError> {
     let mut all = schema::handovers(view)?;
     all.retain(|handover| handover.state() != HandoverDone);
     Ok(all)
 }
 
 /// Tells a janitor of handovers in the answer to its heartbeat, which comes sooner than its next map.
-pub(crate) fn announce<T: Table + ?Sized>(view: &T, mut step: Step) -> Result<Step, Stop> {
+pub(crate) fn announce(view: &dyn Table, mut step: Step) -> Result<Step, Stop> {
     if let Step::Answer(Reply::Registered(answer)) = &mut step {
         answer.refresh_map = !unfinished(view)?.is_empty();
     }
@@ -75,9 +75,9 @@ pub(crate) fn announce<T: Table + ?Sized>(view: &T, mut step: Step) -> Result<St
 }
 
 impl Health {
-    pub(crate) fn list_handovers<T: Table + ?Sized>(
+    pub(crate) fn list_handovers(
         &self,
-        view: &T,
+        view: &dyn Table,
         op: &pb::ListHandovers,
         now: Time,
     ) -> Result<Step, Stop> {
@@ -91,7 +91,7 @@ impl Health {
 }
 
 /// With a `user`, those of others are not found.
-fn find<T: Table + ?Sized>(view: &T, id: u64, user: Option<&str>) -> Result<pb::Handover, Stop> {
+fn find(view: &dyn Table, id: u64, user: Option<&str>) -> Result<pb::Handover, Stop> {
     let is_meant =
         |handover: &pb::Handover| handover.id == id && user.is_none_or(|user| user == handover.user);
     let found = schema::handovers(view)?.into_iter().find(is_meant);
@@ -99,11 +99,7 @@ fn find<T: Table + ?Sized>(view: &T, id: u64, user: Option<&str>) -> Result<pb::
 }
 
 /// Answers the handover that it is about.
-pub(crate) fn change<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    now: Time,
-    op: pb::ChangeHandover,
-) -> Result<Reply, Stop> {
+pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeHandover) -> Result<Reply, Stop> {
     let handovers = match op.change {
         Some(Change::Add(handover)) => vec![add(tx, now, handover)?],
         Some(Change::Remove(pb::Handover { id, user, .. })) => {
@@ -143,7 +139,7 @@ fn merged(earlier: &[pb::CopiedPolicies], later: &[pb::CopiedPolicies]) -> Vec<p
     all.take(DIRECTORIES_MAX).collect()
 }
 
-fn add<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time, new: pb::Handover) -> Result<pb::Handover, Stop> {
+fn add(tx: &mut Tx<'_>, now: Time, new: pb::Handover) -> Result<pb::Handover, Stop> {
     let is_abandoned = |handover: &pb::Handover| {
         handover.state() != HandoverRunning && now.since(Time(handover.id)) > ABANDONED_AFTER
     };

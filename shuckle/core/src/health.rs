@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::{BLOCK_SERVICES_MAX, SHARDS, STALE_AFTER};
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, GroupId, RegistryError, ServiceError, StoreId, Time, pb};
@@ -198,6 +198,7 @@ impl Health {
     /// # Errors
     /// If the table fails.
     pub fn request<T: Table + ?Sized>(&mut self, view: &T, op: &Op, now: Time) -> Result<Step, TableError> {
+        let view: &dyn Table = &ByRef(view);
         self.last_map.note(op);
         self.history.samples.note(op, now);
         let step = match op {
@@ -297,6 +298,7 @@ impl Health {
         view: &T,
         now: Time,
     ) -> Result<Option<pb::RegistryCommand>, TableError> {
+        let view: &dyn Table = &ByRef(view);
         let mut command = self.next_epoch(view, now)?.map(Command::RaiseEpoch);
         if command.is_none() {
             let groups = planner::plan(view, self, now)?;
@@ -321,9 +323,9 @@ impl Health {
 
     // ---- block services ----
 
-    fn register_block_services<T: Table + ?Sized>(
+    fn register_block_services(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         op: &pb::RegisterBlockServices,
         now: Time,
     ) -> Result<Step, Stop> {
@@ -435,12 +437,7 @@ impl Health {
         Err(self.claims.refuse((id.0, op.boot), &taken, now))
     }
 
-    fn report_blocks<T: Table + ?Sized>(
-        &mut self,
-        view: &T,
-        op: &pb::ReportBlocks,
-        now: Time,
-    ) -> Result<Step, Stop> {
+    fn report_blocks(&mut self, view: &dyn Table, op: &pb::ReportBlocks, now: Time) -> Result<Step, Stop> {
         validate::reported_blocks(op)?;
         let mut known = BTreeSet::new();
         for block in &op.blocks {
@@ -540,7 +537,7 @@ fn worth_logging(known: &pb::BlockServiceRow, row: &pb::BlockServiceRow) -> bool
     moved || capacity
 }
 
-fn set_flags<T: Table + ?Sized>(view: &T, op: &pb::SetFlags) -> Result<Step, Stop> {
+fn set_flags(view: &dyn Table, op: &pb::SetFlags) -> Result<Step, Stop> {
     validate::set_flags(op)?;
     for id in op.block_services.iter().copied().map(BlockServiceId) {
         if schema::block_service(view, id)?.is_none() {

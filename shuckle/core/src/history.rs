@@ -18,7 +18,7 @@ pub(crate) mod samples;
 
 use std::time::Duration;
 
-use eggs_machine::{Table, TableError, Tx};
+use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::limits::{LEVEL_HISTORY, STALE_AFTER};
 use eggs_proto::{Time, pb};
 use pb::registry_command::Command;
@@ -51,6 +51,7 @@ impl Health {
         now: Time,
         time: Time,
     ) -> Result<Option<pb::RegistryCommand>, TableError> {
+        let view: &dyn Table = &ByRef(view);
         let (is_stored, mut events) = (is_stored(view)?, Vec::new());
         if now.since(self.history.looked_at) >= LOOK_EVERY {
             self.history.looked_at = now;
@@ -72,12 +73,12 @@ impl Health {
     }
 }
 
-fn is_stored<T: Table + ?Sized>(view: &T) -> Result<bool, TableError> {
+fn is_stored(view: &dyn Table) -> Result<bool, TableError> {
     Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_HISTORY))
 }
 
 /// Applies the command.
-pub(crate) fn record<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::RecordHistory) -> Result<Reply, Stop> {
+pub(crate) fn record(tx: &mut Tx<'_>, op: pb::RecordHistory) -> Result<Reply, Stop> {
     if let Some(sample) = &op.sample {
         samples::store(tx, sample)?;
     }

@@ -3,7 +3,7 @@
 //! A row has only the hash of its number. It stays until the number's time is over, even when the number was used: a
 //! repetition of either request that comes late finds it.
 
-use eggs_machine::{Table, TableError, Tx};
+use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::limits::{INVITATION_TTL, INVITATIONS_MAX};
 use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
@@ -14,11 +14,7 @@ use crate::machine::Stop;
 use crate::users::authority;
 use crate::{schema, validate};
 
-pub(crate) fn invite<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    time: Time,
-    op: &pb::Invite,
-) -> Result<Reply, Stop> {
+pub(crate) fn invite(tx: &mut Tx<'_>, time: Time, op: &pb::Invite) -> Result<Reply, Stop> {
     validate::invite(op)?;
     let (over, known): (Vec<_>, Vec<_>) =
         schema::invitations(tx)?.into_iter().partition(|(_, row)| row.until <= time.0);
@@ -50,11 +46,12 @@ pub(crate) fn invite<T: Table + ?Sized>(
 /// # Errors
 /// If the table cannot be read.
 pub fn let_in<T: Table + ?Sized>(view: &T, op: &pb::Join, time: Time) -> Result<Step, TableError> {
+    let view: &dyn Table = &ByRef(view);
     request(view, op, time).or_else(|stop| stop.reply().map(Step::Answer))
 }
 
 /// A number that is not good is refused at once, so strangers cannot fill the log.
-pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::Join, time: Time) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::Join, time: Time) -> Result<Step, Stop> {
     if op.number.len() > validate::SHOWN_SECRET_BYTES_MAX {
         return Err(refusal().into());
     }
@@ -64,7 +61,7 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::Join, time: Time) ->
 }
 
 /// Uses the number up. The service adds the secret to the answer.
-pub(crate) fn join<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::Join) -> Result<Reply, Stop> {
+pub(crate) fn join(tx: &mut Tx<'_>, time: Time, op: &pb::Join) -> Result<Reply, Stop> {
     let number_hash = blake3::hash(&op.number);
     let row = schema::invitation(tx, number_hash.as_bytes())?;
     let row = row.filter(|row| !row.used && time.0 < row.until).ok_or_else(refusal)?;

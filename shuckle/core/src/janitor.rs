@@ -22,9 +22,9 @@ const _: () = assert!(REPORTED_PER_SERVICE_MAX <= BAD_BLOCKS_PER_REPLY);
 
 impl Health {
     /// RG-18: only the chosen janitor does jobs. Each janitor reads its role and its share from the map.
-    pub(crate) fn register_janitor<T: Table + ?Sized>(
+    pub(crate) fn register_janitor(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         op: &pb::RegisterJanitor,
         now: Time,
     ) -> Result<Step, Stop> {
@@ -74,7 +74,7 @@ fn bad_block(service: BlockServiceId, block: u64, reported: &Reported) -> pb::Ba
 }
 
 /// Checks a request to add or end a job.
-pub(crate) fn put_job<T: Table + ?Sized>(view: &T, op: &pb::PutJob) -> Result<Step, Stop> {
+pub(crate) fn put_job(view: &dyn Table, op: &pb::PutJob) -> Result<Step, Stop> {
     validate::put_job(op)?;
     if op.id == 0 && op.kind() == JanitorTaskCollect {
         upgraded(view, "snapshots and collection are")?;

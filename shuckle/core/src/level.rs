@@ -15,12 +15,12 @@ use crate::{access, machine, schema};
 
 /// A refusal before all hosts are upgraded: replicas of an earlier version do not know what
 /// is asked for, and would not store what the others do. `what` says what is not possible yet, with its verb.
-pub(crate) fn upgraded<T: Table + ?Sized>(view: &T, what: &str) -> Result<(), Stop> {
+pub(crate) fn upgraded(view: &dyn Table, what: &str) -> Result<(), Stop> {
     reached(view, LEVEL_PAST, what)
 }
 
 /// The same for any level.
-pub(crate) fn reached<T: Table + ?Sized>(view: &T, level: u32, what: &str) -> Result<(), Stop> {
+pub(crate) fn reached(view: &dyn Table, level: u32, what: &str) -> Result<(), Stop> {
     let meta = schema::meta(view)?.ok_or_else(machine::founding)?;
     if meta.level < level {
         let message = format!("{what} not possible until all hosts are upgraded");
@@ -30,7 +30,7 @@ pub(crate) fn reached<T: Table + ?Sized>(view: &T, level: u32, what: &str) -> Re
 }
 
 /// The meta row, for a command of level 4. Below that level the answer is that of replicas which do not know the command.
-pub(crate) fn meta_at_needs<T: Table + ?Sized>(view: &T) -> Result<pb::RegistryMetaRow, Stop> {
+pub(crate) fn meta_at_needs(view: &dyn Table) -> Result<pb::RegistryMetaRow, Stop> {
     let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_NEEDS);
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }
@@ -56,7 +56,7 @@ pub(crate) fn check(level: u32, op: &pb::RegisterStore) -> Result<(), pb::Error>
 
 impl Health {
     /// Checks a request to close the cluster. It is refused while a block service runs that would go on answering everybody.
-    pub(crate) fn close<T: Table + ?Sized>(&self, view: &T, op: pb::Close, now: Time) -> Result<Step, Stop> {
+    pub(crate) fn close(&self, view: &dyn Table, op: pb::Close, now: Time) -> Result<Step, Stop> {
         let step = access::request(view, Command::Close(op))?;
         if schema::meta(view)?.is_some_and(|meta| meta.closed) {
             return Ok(step);
@@ -81,16 +81,16 @@ impl Health {
     }
 
     /// Stores below this level are refused, even while the command that raises it is on its way.
-    pub(crate) fn level<T: Table + ?Sized>(&self, view: &T) -> Result<u32, TableError> {
+    pub(crate) fn level(&self, view: &dyn Table) -> Result<u32, TableError> {
         Ok(schema::meta(view)?.map_or(0, |meta| meta.level).max(self.raising))
     }
 
     /// The level to switch to, if all stores have reported that programs below it cannot open their directories. For a
     /// store that is away its last report counts, since it holds for good. A store that was never heard of counts if it
     /// has a replica.
-    pub(crate) fn raise<T: Table + ?Sized>(
+    pub(crate) fn raise(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         now: Time,
     ) -> Result<Option<pb::RaiseLevel>, TableError> {
         let switched = schema::meta(view)?.map_or(0, |meta| meta.level);

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::limits::{PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX};
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
@@ -32,6 +32,7 @@ impl Health {
         now: Time,
         time: Time,
     ) -> Result<Step, TableError> {
+        let view: &dyn Table = &ByRef(view);
         if let Err(stop) = delegation::check(view, op, caller) {
             return stop.reply().map(Step::Answer);
         }
@@ -48,11 +49,7 @@ impl Health {
 }
 
 /// Limited users leave half of the room for snapshots to the cluster's own users and policies.
-fn lack_of_room<T: Table + ?Sized>(
-    view: &T,
-    directory: u64,
-    time: Time,
-) -> Result<Option<pb::Error>, TableError> {
+fn lack_of_room(view: &dyn Table, directory: u64, time: Time) -> Result<Option<pb::Error>, TableError> {
     let mut pins = schema::pins(view)?;
     // The row of an expired snapshot stays until the next snapshot is made.
     pins.retain(|pin| !is_over(pin, time));
@@ -74,7 +71,7 @@ fn lack_of_room<T: Table + ?Sized>(
 ///
 /// # Errors
 /// If the table fails.
-pub fn subject<T: Table + ?Sized>(view: &T, op: &Op) -> Result<u64, TableError> {
+pub fn subject(view: &dyn Table, op: &Op) -> Result<u64, TableError> {
     Ok(match op {
         Op::PutPin(op) => op.pin.as_ref().map_or(0, |pin| pin.directory),
         Op::DeletePin(op) => {
@@ -96,12 +93,7 @@ pub fn in_areas(caller: &Caller, areas: &[u64]) -> Caller {
 }
 
 /// Why a limited user may not make or remove this snapshot. A writer removes only those that it has made.
-fn refusal<T: Table + ?Sized>(
-    view: &T,
-    op: &Op,
-    caller: &Caller,
-    time: Time,
-) -> Result<Option<pb::Error>, TableError> {
+fn refusal(view: &dyn Table, op: &Op, caller: &Caller, time: Time) -> Result<Option<pb::Error>, TableError> {
     let removed = match op {
         Op::PutPin(_) => None,
         Op::DeletePin(op) => schema::pin(view, op.directory, &op.name)?,
@@ -136,6 +128,7 @@ pub fn snapshots<T: Table + ?Sized>(
     mut all: pb::ListPinsReply,
     caller: &Caller,
 ) -> Result<pb::ListPinsReply, TableError> {
+    let view: &dyn Table = &ByRef(view);
     if caller.role_in(&[]) < Role::Reader {
         let tops = granted_tops(&schema::areas(view)?, caller);
         all.is_partial = true;

@@ -45,7 +45,7 @@ pub(crate) fn raise(pin: &mut pb::Pin, until: u64) -> bool {
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn longest_lock<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb::Pin>, TableError> {
+pub fn longest_lock(view: &dyn Table, now: Time) -> Result<Option<pb::Pin>, TableError> {
     Ok(longest_of(&list_pins(view, now)?).cloned())
 }
 
@@ -64,7 +64,7 @@ pub fn lock_text(all: &pb::ListPinsReply) -> Option<String> {
 }
 
 /// The step for [`pb::AllowLock`], once the shell has found the directory's policy.
-pub(crate) fn allow<T: Table + ?Sized>(view: &T, op: &pb::AllowLock) -> Result<Step, Stop> {
+pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, Stop> {
     if op.until <= meta_with_locks(view)?.objects_locked_until {
         return Ok(Step::Answer(Reply::Registered(pb::Registered::default())));
     }
@@ -74,14 +74,14 @@ pub(crate) fn allow<T: Table + ?Sized>(view: &T, op: &pb::AllowLock) -> Result<S
     }))
 }
 
-pub(crate) fn raise_for_objects<T: Table + ?Sized>(tx: &mut Tx<'_, T>, until: u64) -> Result<Reply, Stop> {
+pub(crate) fn raise_for_objects(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Stop> {
     let mut meta = meta_with_locks(&*tx)?;
     meta.objects_locked_until = meta.objects_locked_until.max(until);
     tx.put(schema::META, meta.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-fn meta_with_locks<T: Table + ?Sized>(view: &T) -> Result<pb::RegistryMetaRow, Stop> {
+fn meta_with_locks(view: &dyn Table) -> Result<pb::RegistryMetaRow, Stop> {
     let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_NEEDS);
     Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }
@@ -125,9 +125,9 @@ impl Health {
     ///
     /// # Errors
     /// If the table cannot be read.
-    pub fn refusal_for_lock<T: Table + ?Sized>(
+    pub fn refusal_for_lock(
         &self,
-        view: &T,
+        view: &dyn Table,
         op: &Op,
         now: Time,
         time: Time,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
-use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
+use eggs_machine::{ByRef, Machine, Outcome, Table, TableError, Tx};
 use eggs_proto::limits::{BLOCK_SERVICES_MAX, PROTOCOL_VERSION, REPLICAS};
 use eggs_proto::{
     BlockServiceId, ClusterId, GroupId, Message, RegistryError, ServiceError, StoreId, Time, address, flags,
@@ -62,63 +62,67 @@ impl Machine for RegistryMachine {
         time: Time,
         command: &[u8],
     ) -> Result<Outcome<Infallible>, TableError> {
-        let pb::RegistryCommand { command, audit } =
-            pb::RegistryCommand::decode_slice(command).unwrap_or_default();
-        let result = match command {
-            Some(Command::Found(op)) => found(tx, time, &op),
-            Some(Command::PutBlockServices(op)) => put_block_services(tx, time, &op),
-            Some(Command::SetFlags(op)) => set_flags(tx, &op),
-            Some(Command::PutStore(op)) => put_store(tx, time, &op),
-            Some(Command::PutGroups(op)) => put_groups(tx, &op),
-            Some(Command::DrainHost(op)) => drain_host(tx, &op),
-            Some(Command::PutJob(op)) => put_job(tx, time, &op),
-            Some(Command::PutJobProgress(op)) => put_job_progress(tx, &op),
-            Some(Command::ForgetBlockServices(op)) => forget_block_services(tx, &op),
-            Some(Command::RaiseLevel(op)) => raise_level(tx, time, op),
-            Some(Command::PutPin(op)) => pins::put(tx, time, op),
-            Some(Command::DeletePin(op)) => pins::delete(tx, time, &op),
-            Some(Command::RaisePurgeFence(until)) => pins::raise_fence(tx, until),
-            Some(Command::RaiseObjectsLockedUntil(until)) => crate::locked::raise_for_objects(tx, until),
-            Some(Command::NoteQuotas(_)) => crate::credit::note_quotas(tx),
-            Some(Command::PauseCollection(op)) => pause_collection(tx, op),
-            Some(Command::AddUser(op)) => users::add(tx, time, &op),
-            Some(Command::RemoveUser(op)) => users::remove(tx, &op),
-            Some(Command::SetRole(op)) => users::set_role(tx, &op),
-            Some(Command::SetGrant(op)) => grants::set(tx, time, &op),
-            Some(Command::FinishArea(op)) => grants::finish(tx, op),
-            Some(Command::ChangeHandover(op)) => handovers::change(tx, time, op),
-            Some(Command::AddAccessKey(op)) => access_keys::add(tx, time, &op),
-            Some(Command::RemoveAccessKey(op)) => access_keys::remove(tx, &op),
-            Some(Command::Invite(op)) => invitations::invite(tx, time, &op),
-            Some(Command::Join(op)) => invitations::join(tx, time, &op),
-            Some(Command::Close(_)) => access::close(tx),
-            Some(Command::RaiseEpoch(op)) => access::raise_epoch(tx, op),
-            Some(Command::ChangeExport(op)) => exports::change(tx, time, op),
-            Some(Command::ChangeBackups(op)) => backups::settings::change(tx, time, op),
-            Some(Command::RenewUser(op)) => users::renew(tx, time, &op),
-            Some(Command::RaiseReplicas(op)) => replicas::raise(tx, op),
-            Some(Command::SkipNumbers(op)) => numbers::skip(tx, op),
-            Some(Command::RecordHistory(op)) => history::record(tx, op),
-            Some(Command::SetUser(op)) => accounts::set(tx, time, &op),
-            Some(Command::ExpireUsers(_)) => accounts::expire(tx, time),
-            Some(Command::ChangeUserGroup(op)) => user_groups::change(tx, &op),
-            Some(Command::SetWays(op)) => ways::set(tx, op),
-
-            Some(Command::AddShareLink(op)) => crate::share_links::add(tx, time, op),
-            Some(Command::RemoveShareLink(op)) => crate::share_links::remove(tx, &op),
-            Some(Command::NoteChange(_)) => Ok(Reply::Registered(pb::Registered::default())),
-            None => Err(RegistryError::Malformed.with("command").into()),
-        };
-        if let Some(entry) = audit.filter(|_| result.is_ok()) {
-            audit::store(tx, time, entry)?;
-        }
-        let reply = pb::RegistryReply { header: None, result: Some(result.or_else(Stop::reply)?) };
-        Ok(Outcome { reply: reply.encode_to_vec().into(), effects: Vec::new() })
+        tx.with_dyn(|tx| apply_command(tx, time, command))
     }
 }
 
+fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<Infallible>, TableError> {
+    let pb::RegistryCommand { command, audit } =
+        pb::RegistryCommand::decode_slice(command).unwrap_or_default();
+    let result = match command {
+        Some(Command::Found(op)) => found(tx, time, &op),
+        Some(Command::PutBlockServices(op)) => put_block_services(tx, time, &op),
+        Some(Command::SetFlags(op)) => set_flags(tx, &op),
+        Some(Command::PutStore(op)) => put_store(tx, time, &op),
+        Some(Command::PutGroups(op)) => put_groups(tx, &op),
+        Some(Command::DrainHost(op)) => drain_host(tx, &op),
+        Some(Command::PutJob(op)) => put_job(tx, time, &op),
+        Some(Command::PutJobProgress(op)) => put_job_progress(tx, &op),
+        Some(Command::ForgetBlockServices(op)) => forget_block_services(tx, &op),
+        Some(Command::RaiseLevel(op)) => raise_level(tx, time, op),
+        Some(Command::PutPin(op)) => pins::put(tx, time, op),
+        Some(Command::DeletePin(op)) => pins::delete(tx, time, &op),
+        Some(Command::RaisePurgeFence(until)) => pins::raise_fence(tx, until),
+        Some(Command::RaiseObjectsLockedUntil(until)) => crate::locked::raise_for_objects(tx, until),
+        Some(Command::NoteQuotas(_)) => crate::credit::note_quotas(tx),
+        Some(Command::PauseCollection(op)) => pause_collection(tx, op),
+        Some(Command::AddUser(op)) => users::add(tx, time, &op),
+        Some(Command::RemoveUser(op)) => users::remove(tx, &op),
+        Some(Command::SetRole(op)) => users::set_role(tx, &op),
+        Some(Command::SetGrant(op)) => grants::set(tx, time, &op),
+        Some(Command::FinishArea(op)) => grants::finish(tx, op),
+        Some(Command::ChangeHandover(op)) => handovers::change(tx, time, op),
+        Some(Command::AddAccessKey(op)) => access_keys::add(tx, time, &op),
+        Some(Command::RemoveAccessKey(op)) => access_keys::remove(tx, &op),
+        Some(Command::Invite(op)) => invitations::invite(tx, time, &op),
+        Some(Command::Join(op)) => invitations::join(tx, time, &op),
+        Some(Command::Close(_)) => access::close(tx),
+        Some(Command::RaiseEpoch(op)) => access::raise_epoch(tx, op),
+        Some(Command::ChangeExport(op)) => exports::change(tx, time, op),
+        Some(Command::ChangeBackups(op)) => backups::settings::change(tx, time, op),
+        Some(Command::RenewUser(op)) => users::renew(tx, time, &op),
+        Some(Command::RaiseReplicas(op)) => replicas::raise(tx, op),
+        Some(Command::SkipNumbers(op)) => numbers::skip(tx, op),
+        Some(Command::RecordHistory(op)) => history::record(tx, op),
+        Some(Command::SetUser(op)) => accounts::set(tx, time, &op),
+        Some(Command::ExpireUsers(_)) => accounts::expire(tx, time),
+        Some(Command::ChangeUserGroup(op)) => user_groups::change(tx, &op),
+        Some(Command::SetWays(op)) => ways::set(tx, op),
+
+        Some(Command::AddShareLink(op)) => crate::share_links::add(tx, time, op),
+        Some(Command::RemoveShareLink(op)) => crate::share_links::remove(tx, &op),
+        Some(Command::NoteChange(_)) => Ok(Reply::Registered(pb::Registered::default())),
+        None => Err(RegistryError::Malformed.with("command").into()),
+    };
+    if let Some(entry) = audit.filter(|_| result.is_ok()) {
+        audit::store(tx, time, entry)?;
+    }
+    let reply = pb::RegistryReply { header: None, result: Some(result.or_else(Stop::reply)?) };
+    Ok(Outcome { reply: reply.encode_to_vec().into(), effects: Vec::new() })
+}
+
 /// RG-1: the first id stays, and is the answer to all later commands.
-fn found<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::FoundCluster) -> Result<Reply, Stop> {
+fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, Stop> {
     if let Some(hello) = hello(tx)? {
         return Ok(Reply::Hello(hello));
     }
@@ -155,7 +159,7 @@ fn found<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::FoundCluste
 }
 
 /// RG-21.
-fn raise_level<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: pb::RaiseLevel) -> Result<Reply, Stop> {
+fn raise_level(tx: &mut Tx<'_>, time: Time, op: pb::RaiseLevel) -> Result<Reply, Stop> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.level > meta.level {
         let row = pb::RegistryMetaRow { level: op.level, ..meta };
@@ -171,7 +175,7 @@ fn raise_level<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: pb::RaiseL
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-fn pause_collection<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::PauseCollection) -> Result<Reply, Stop> {
+fn pause_collection(tx: &mut Tx<'_>, op: pb::PauseCollection) -> Result<Reply, Stop> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let row = pb::RegistryMetaRow { collection_paused: op.paused, ..meta };
     tx.put(schema::META, row.encode_to_vec())?;
@@ -186,11 +190,7 @@ pub(crate) fn founding() -> pb::Error {
 }
 
 /// RG-2: stores all of them or none.
-fn put_block_services<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    time: Time,
-    op: &pb::PutBlockServices,
-) -> Result<Reply, Stop> {
+fn put_block_services(tx: &mut Tx<'_>, time: Time, op: &pb::PutBlockServices) -> Result<Reply, Stop> {
     validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)?;
     let stores_usage = usage::is_stored(tx)?;
     let mut rows = Vec::with_capacity(op.block_services.len());
@@ -269,7 +269,7 @@ pub(crate) fn row_of(
 }
 
 /// Adds a store, or changes its address. Its kind stays (RG-5).
-fn put_store<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::PutStore) -> Result<Reply, Stop> {
+fn put_store(tx: &mut Tx<'_>, time: Time, op: &pb::PutStore) -> Result<Reply, Stop> {
     validate::store(op.id, op.kind, &op.host, &op.address)?;
     let id = StoreId(op.id);
     let known = schema::store(tx, id)?;
@@ -306,7 +306,7 @@ pub(crate) fn same_kind(id: StoreId, known: &pb::StoreRow, kind: pb::StoreKind) 
 }
 
 /// RG-12: forgets stores without replicas that another one of the same kind and host has replaced.
-fn forget_replaced<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<(), TableError> {
+fn forget_replaced(tx: &mut Tx<'_>) -> Result<(), TableError> {
     let stores = schema::stores(tx)?;
     let mut newest: BTreeMap<(i32, &str), u64> = BTreeMap::new();
     for (_, row) in &stores {
@@ -329,7 +329,7 @@ fn forget_replaced<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<(), TableErr
 }
 
 /// The stores that are present or wanted members of groups.
-pub(crate) fn named_in_groups<T: Table + ?Sized>(view: &T) -> Result<BTreeSet<StoreId>, TableError> {
+pub(crate) fn named_in_groups(view: &dyn Table) -> Result<BTreeSet<StoreId>, TableError> {
     let mut named = BTreeSet::new();
     for (_, row) in schema::groups(view)? {
         let wanted = row.wanted.iter().flat_map(|wanted| &wanted.voters);
@@ -340,7 +340,7 @@ pub(crate) fn named_in_groups<T: Table + ?Sized>(view: &T) -> Result<BTreeSet<St
 }
 
 /// RG-2: applies all of them or none. A membership that is older than the known one changes nothing.
-fn put_groups<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::PutGroups) -> Result<Reply, Stop> {
+fn put_groups(tx: &mut Tx<'_>, op: &pb::PutGroups) -> Result<Reply, Stop> {
     let mut rows = Vec::with_capacity(op.groups.len().min(validate::GROUPS_MAX));
     let mut seen = BTreeSet::new();
     for put in &op.groups {
@@ -358,8 +358,8 @@ fn put_groups<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::PutGroups) -> Resu
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-fn changed_group<T: Table + ?Sized>(
-    tx: &Tx<'_, T>,
+fn changed_group(
+    tx: &Tx<'_>,
     group: GroupId,
     mut row: pb::GroupRow,
     put: &pb::PutGroup,
@@ -394,7 +394,7 @@ fn changed_group<T: Table + ?Sized>(
 }
 
 /// RG-10: known stores of the right kind.
-fn stores_of_group<T: Table + ?Sized>(tx: &Tx<'_, T>, group: GroupId, ids: &[u64]) -> Result<(), Stop> {
+fn stores_of_group(tx: &Tx<'_>, group: GroupId, ids: &[u64]) -> Result<(), Stop> {
     validate::members(ids, &[])?;
     for id in ids.iter().copied().map(StoreId) {
         let row = schema::store(tx, id)?;
@@ -418,7 +418,7 @@ pub fn same_set(a: &[u64], b: &[u64]) -> bool {
     a.len() == b.len() && a.iter().all(|id| b.contains(id))
 }
 
-fn drain_host<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::DrainHost) -> Result<Reply, Stop> {
+fn drain_host(tx: &mut Tx<'_>, op: &pb::DrainHost) -> Result<Reply, Stop> {
     let mut stores = schema::stores(tx)?;
     stores.retain(|(_, row)| row.host == op.host);
     if stores.is_empty() {
@@ -442,7 +442,7 @@ pub(crate) fn conflict(message: String) -> pb::Error {
 }
 
 /// RG-2, RG-4.
-fn set_flags<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::SetFlags) -> Result<Reply, Stop> {
+fn set_flags(tx: &mut Tx<'_>, op: &pb::SetFlags) -> Result<Reply, Stop> {
     validate::set_flags(op)?;
     backups::settings::check_flags(tx, op)?;
     let mut rows = Vec::with_capacity(op.block_services.len());
@@ -459,10 +459,7 @@ fn set_flags<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::SetFlags) -> Result
 }
 
 /// RG-2, RG-20.
-fn forget_block_services<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    op: &pb::ForgetBlockServices,
-) -> Result<Reply, Stop> {
+fn forget_block_services(tx: &mut Tx<'_>, op: &pb::ForgetBlockServices) -> Result<Reply, Stop> {
     validate::forget_block_services(op)?;
     for id in op.block_services.iter().copied().map(BlockServiceId) {
         let row = schema::block_service(tx, id)?.ok_or_else(|| RegistryError::NotFound.with(id))?;
@@ -477,7 +474,7 @@ fn forget_block_services<T: Table + ?Sized>(
 }
 
 /// RG-19. Adds or ends a job, and returns it.
-fn put_job<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::PutJob) -> Result<Reply, Stop> {
+fn put_job(tx: &mut Tx<'_>, time: Time, op: &pb::PutJob) -> Result<Reply, Stop> {
     validate::put_job(op)?;
     if op.id != 0 {
         let job = schema::job(tx, op.id)?.ok_or_else(|| no_job(op.id))?;
@@ -519,7 +516,7 @@ fn no_job(id: u64) -> pb::Error {
 }
 
 /// RG-19. The progress of jobs that were cancelled meanwhile is dropped.
-fn put_job_progress<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::PutJobProgress) -> Result<Reply, Stop> {
+fn put_job_progress(tx: &mut Tx<'_>, op: &pb::PutJobProgress) -> Result<Reply, Stop> {
     validate::job_progress(&op.jobs)?;
     for progress in &op.jobs {
         if let Some(job) = schema::job(tx, progress.id)?.filter(|job| !janitor::is_done(job)) {
@@ -538,6 +535,7 @@ fn put_job_progress<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::PutJobProgre
 /// # Errors
 /// If the table fails.
 pub fn hello<T: Table + ?Sized>(view: &T) -> Result<Option<pb::HelloReply>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     Ok(schema::meta(view)?.map(hello_of))
 }
 

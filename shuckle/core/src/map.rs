@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::{LEVEL_PLACEHOLDERS, STALE_AFTER};
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, GroupId, StoreId, Time, flags, pb};
@@ -24,6 +24,7 @@ impl Health {
         now: Time,
         with_keys: bool,
     ) -> Result<pb::ClusterMapReply, TableError> {
+        let view: &dyn Table = &ByRef(view);
         let groups = schema::groups(view)?.into_iter();
         let groups: Vec<pb::GroupPlace> = groups.map(|(group, row)| self.place(group, row, now)).collect();
         let mut replicas: BTreeMap<u64, (u32, u32)> = BTreeMap::new();

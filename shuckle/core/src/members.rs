@@ -18,9 +18,9 @@ type Rows = BTreeMap<StoreId, pb::StoreRow>;
 impl Health {
     /// Sets the wanted voters of a group and its preferred leader. RG-14. Answers `Busy` instead of refusing while this
     /// leader may simply not have heard of a store yet.
-    pub(crate) fn set_replicas<T: Table + ?Sized>(
+    pub(crate) fn set_replicas(
         &self,
-        view: &T,
+        view: &dyn Table,
         op: &pb::SetReplicas,
         now: Time,
     ) -> Result<Step, Stop> {
@@ -76,7 +76,7 @@ impl Health {
     }
 }
 
-pub(crate) fn drain_host<T: Table + ?Sized>(view: &T, op: &pb::DrainHost) -> Result<Step, Stop> {
+pub(crate) fn drain_host(view: &dyn Table, op: &pb::DrainHost) -> Result<Step, Stop> {
     if !schema::stores(view)?.iter().any(|(_, row)| row.host == op.host) {
         return Err(unknown_host(&op.host).into());
     }

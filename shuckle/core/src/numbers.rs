@@ -2,7 +2,7 @@
 //!
 //! Shards list areas by number, and passes name users and areas by number. A number that is given twice would hand out another's rights.
 
-use eggs_machine::{Table, Tx};
+use eggs_machine::Tx;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{Message, RegistryError, ServiceError, pb};
 use pb::registry_command::Command;
@@ -22,7 +22,7 @@ pub fn skip_command(restores: u32) -> bytes::Bytes {
     pb::RegistryCommand { command, audit: None }.encode_to_vec().into()
 }
 
-pub(crate) fn skip<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::SkipNumbers) -> Result<Reply, Stop> {
+pub(crate) fn skip(tx: &mut Tx<'_>, op: pb::SkipNumbers) -> Result<Reply, Stop> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if meta.level < LEVEL_NEEDS {
         // Replicas of earlier versions do not know the command, and answer this.

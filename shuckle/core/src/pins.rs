@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use eggs_machine::{Table, TableError, Tx};
+use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::limits::{CLOCK_AHEAD_MAX, GRACE, LEVEL_NEEDS, PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX};
 use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
@@ -29,6 +29,7 @@ pub fn reach(grace_ns: u64) -> Duration {
 /// # Errors
 /// If the table cannot be read.
 pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsReply, TableError> {
+    let view: &dyn Table = &ByRef(view);
     let mut pins = schema::pins(view)?;
     pins.retain(|pin| !is_over(pin, now));
     for pin in pins.iter_mut().filter(|pin| !locked::holds(pin, now)) {
@@ -45,8 +46,8 @@ pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsR
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn fence_purge<T: Table + ?Sized>(
-    view: &T,
+pub fn fence_purge(
+    view: &dyn Table,
     until: Time,
     now: Time,
 ) -> Result<Option<pb::RegistryCommand>, TableError> {
@@ -55,7 +56,7 @@ pub fn fence_purge<T: Table + ?Sized>(
     Ok(is_due.then_some(pb::RegistryCommand { command: Some(Command::RaisePurgeFence(now.0)), audit: None }))
 }
 
-pub(crate) fn raise_fence<T: Table + ?Sized>(tx: &mut Tx<'_, T>, until: u64) -> Result<Reply, Stop> {
+pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Stop> {
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     if meta.level < LEVEL_NEEDS {
         return Err(RegistryError::Malformed.with("command").into());
@@ -70,7 +71,7 @@ pub(crate) fn is_over(pin: &pb::Pin, now: Time) -> bool {
 }
 
 /// Checks a request about snapshots or collection.
-pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> {
     upgraded(view, "snapshots and collection are")?;
     if let Command::PutPin(op) = &command {
         validate::put_pin(op)?;
@@ -81,7 +82,7 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<S
     Ok(log(command))
 }
 
-pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time, op: pb::PutPin) -> Result<Reply, Stop> {
+pub(crate) fn put(tx: &mut Tx<'_>, now: Time, op: pb::PutPin) -> Result<Reply, Stop> {
     validate::put_pin(&op)?;
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut pin = pb::Pin { made_at: now.0, successor: 0, ..op.pin.unwrap_or_default() };
@@ -134,15 +135,11 @@ pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time, op: pb::PutP
 }
 
 /// A round can outlast its export. Nobody would ever remove the snapshot that it makes then.
-fn is_of_removed_export<T: Table + ?Sized>(view: &T, pin: &pb::Pin) -> Result<bool, TableError> {
+fn is_of_removed_export(view: &dyn Table, pin: &pb::Pin) -> Result<bool, TableError> {
     Ok(pin.is_of_export() && !schema::exports(view)?.iter().any(|export| export.has_pin(pin)))
 }
 
-pub(crate) fn delete<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    now: Time,
-    op: &pb::DeletePin,
-) -> Result<Reply, Stop> {
+pub(crate) fn delete(tx: &mut Tx<'_>, now: Time, op: &pb::DeletePin) -> Result<Reply, Stop> {
     let Some(pin) = schema::pin(tx, op.directory, &op.name)? else {
         let message = format!("the directory has no snapshot {}", op.name);
         return Err(pb::Error { message, ..RegistryError::NotFound.bare() }.into());

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::CLOCK_OFFSET_MAX;
 use eggs_proto::{GroupId, StoreId, Time, pb};
 use pb::StoreKind;
@@ -37,6 +37,7 @@ pub fn plan<T: Table + ?Sized>(
     health: &Health,
     now: Time,
 ) -> Result<Vec<pb::PutGroup>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     let Some(meta) = schema::meta(view)? else { return Ok(Vec::new()) };
     let stores = schema::stores(view)?;
     let rows: BTreeMap<GroupId, pb::GroupRow> = schema::groups(view)?.into_iter().collect();

@@ -16,9 +16,9 @@ use crate::{level, schema};
 
 impl Health {
     /// Refuses more replicas than there are hosts: a group with two voters stops when either does.
-    pub(crate) fn raise_replicas<T: Table + ?Sized>(
+    pub(crate) fn raise_replicas(
         &self,
-        view: &T,
+        view: &dyn Table,
         op: pb::RaiseReplicas,
         now: Time,
     ) -> Result<Step, Stop> {
@@ -43,7 +43,7 @@ impl Health {
 }
 
 /// The row that the request changes, if it may.
-fn checked<T: Table + ?Sized>(view: &T, op: pb::RaiseReplicas) -> Result<pb::RegistryMetaRow, Stop> {
+fn checked(view: &dyn Table, op: pb::RaiseReplicas) -> Result<pb::RegistryMetaRow, Stop> {
     level::reached(view, LEVEL_NEEDS, "raising the number of replicas is")?;
     if !REPLICAS.contains(&op.replicas) {
         let what = format_args!("{} replicas: there can be 1, 3 or 5", op.replicas);
@@ -57,7 +57,7 @@ fn checked<T: Table + ?Sized>(view: &T, op: pb::RaiseReplicas) -> Result<pb::Reg
     Ok(meta)
 }
 
-pub(crate) fn raise<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::RaiseReplicas) -> Result<Reply, Stop> {
+pub(crate) fn raise(tx: &mut Tx<'_>, op: pb::RaiseReplicas) -> Result<Reply, Stop> {
     let meta = checked(tx, op)?;
     let row = pb::RegistryMetaRow { replicas: op.replicas, replicas_at_first: at_first(&meta), ..meta };
     tx.put(schema::META, row.encode_to_vec())?;

@@ -103,7 +103,7 @@ pub fn rows(backup: &MemoryTable, restored: &Restored) -> Result<MemoryTable, Ta
         return Err(TableError("a restored cluster must count more restores than its backup".to_owned()));
     }
     let mut table = MemoryTable::default();
-    let mut tx = Tx::new(&table, StateHash::default());
+    let mut tx: Tx<'_> = Tx::new(&table, StateHash::default());
     for (key, value) in backup.iter() {
         if let Some(value) = carried_over(RowKind::of(key)?, value, restored.cut)? {
             tx.put(key.clone(), value)?;
@@ -185,7 +185,7 @@ fn new_settings(old: pb::BackupSettings, restored: &Restored) -> pb::BackupSetti
 }
 
 /// Adds the stores, and the groups that they have already. No store founds them (RG-11).
-fn add_host(tx: &mut Tx<'_, MemoryTable>, restored: &Restored) -> Result<(), TableError> {
+fn add_host(tx: &mut Tx<'_>, restored: &Restored) -> Result<(), TableError> {
     validate::host(&restored.host).map_err(|error| TableError(error.message))?;
     for kind in [StoreShuckle, StoreCrossdir, StoreShard] {
         let Some(&(id, _)) = restored.stores.iter().find(|(_, its)| *its == kind) else {

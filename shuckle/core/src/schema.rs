@@ -174,116 +174,106 @@ pub(crate) fn problem_key(event: &pb::ClusterEvent) -> Vec<u8> {
     [PROBLEMS, &event.disk.to_be_bytes(), event.kind.as_bytes(), b"\0", event.host.as_bytes()].concat()
 }
 
-pub(crate) fn meta<T: Table + ?Sized>(table: &T) -> Result<Option<pb::RegistryMetaRow>, TableError> {
+pub(crate) fn meta(table: &dyn Table) -> Result<Option<pb::RegistryMetaRow>, TableError> {
     get(table, META, "meta row")
 }
 
-pub(crate) fn backup_settings<T: Table + ?Sized>(table: &T) -> Result<pb::BackupSettings, TableError> {
+pub(crate) fn backup_settings(table: &dyn Table) -> Result<pb::BackupSettings, TableError> {
     Ok(get(table, BACKUPS, "row of backups")?.unwrap_or_default())
 }
 
-pub(crate) fn block_service<T: Table + ?Sized>(
-    table: &T,
+pub(crate) fn block_service(
+    table: &dyn Table,
     id: BlockServiceId,
 ) -> Result<Option<pb::BlockServiceRow>, TableError> {
     get(table, &block_service_key(id), "block service row")
 }
 
-pub(crate) fn group<T: Table + ?Sized>(
-    table: &T,
-    group: GroupId,
-) -> Result<Option<pb::GroupRow>, TableError> {
+pub(crate) fn group(table: &dyn Table, group: GroupId) -> Result<Option<pb::GroupRow>, TableError> {
     get(table, &group_key(group), "group row")
 }
 
-pub(crate) fn store<T: Table + ?Sized>(
-    table: &T,
-    store: StoreId,
-) -> Result<Option<pb::StoreRow>, TableError> {
+pub(crate) fn store(table: &dyn Table, store: StoreId) -> Result<Option<pb::StoreRow>, TableError> {
     get(table, &store_key(store), "store row")
 }
 
 /// In the order of the ids.
-pub(crate) fn block_services<T: Table + ?Sized>(
-    table: &T,
+pub(crate) fn block_services(
+    table: &dyn Table,
 ) -> Result<Vec<(BlockServiceId, pb::BlockServiceRow)>, TableError> {
     let id = |key| BlockServiceId(u64::from_be_bytes(key));
     all(table, BLOCK_SERVICES, id, "block service row")
 }
 
-pub(crate) fn count_block_services<T: Table + ?Sized>(table: &T) -> Result<usize, TableError> {
+pub(crate) fn count_block_services(table: &dyn Table) -> Result<usize, TableError> {
     count(table, BLOCK_SERVICES)
 }
 
 /// In the order of the groups.
-pub(crate) fn groups<T: Table + ?Sized>(table: &T) -> Result<Vec<(GroupId, pb::GroupRow)>, TableError> {
+pub(crate) fn groups(table: &dyn Table) -> Result<Vec<(GroupId, pb::GroupRow)>, TableError> {
     let id = |key| GroupId(u16::from_be_bytes(key));
     all(table, GROUPS, id, "group row")
 }
 
-pub(crate) fn job<T: Table + ?Sized>(table: &T, id: u64) -> Result<Option<pb::Job>, TableError> {
+pub(crate) fn job(table: &dyn Table, id: u64) -> Result<Option<pb::Job>, TableError> {
     get(table, &job_key(id), "job row")
 }
 
 /// In the order of their ids: the oldest first.
-pub(crate) fn jobs<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Job>, TableError> {
+pub(crate) fn jobs(table: &dyn Table) -> Result<Vec<pb::Job>, TableError> {
     let rows = all(table, JOBS, u64::from_be_bytes, "job row")?;
     Ok(rows.into_iter().map(|(_, job)| job).collect())
 }
 
 /// The oldest first.
-pub(crate) fn exports<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Export>, TableError> {
+pub(crate) fn exports(table: &dyn Table) -> Result<Vec<pb::Export>, TableError> {
     let rows = all(table, EXPORTS, u64::from_be_bytes, "export row")?;
     Ok(rows.into_iter().map(|(_, export)| export).collect())
 }
 
 /// The oldest first.
-pub(crate) fn handovers<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Handover>, TableError> {
+pub(crate) fn handovers(table: &dyn Table) -> Result<Vec<pb::Handover>, TableError> {
     values(table, HANDOVERS, "handover row")
 }
 
-pub(crate) fn pin<T: Table + ?Sized>(
-    table: &T,
-    directory: u64,
-    name: &str,
-) -> Result<Option<pb::Pin>, TableError> {
+pub(crate) fn pin(table: &dyn Table, directory: u64, name: &str) -> Result<Option<pb::Pin>, TableError> {
     get(table, &pin_key(directory, name), "snapshot row")
 }
 
 /// By directory and name.
-pub(crate) fn pins<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Pin>, TableError> {
+pub(crate) fn pins(table: &dyn Table) -> Result<Vec<pb::Pin>, TableError> {
     values(table, PINS, "snapshot row")
 }
 
-pub(crate) fn sample<T: Table + ?Sized>(table: &T, start: u64) -> Result<Option<pb::Sample>, TableError> {
+pub(crate) fn sample(table: &dyn Table, start: u64) -> Result<Option<pb::Sample>, TableError> {
     get(table, &sample_key(start), "sample row")
 }
 
 /// The oldest first.
-pub(crate) fn samples<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Sample>, TableError> {
+pub(crate) fn samples(table: &dyn Table) -> Result<Vec<pb::Sample>, TableError> {
     values(table, SAMPLES, "sample row")
 }
 
-pub(crate) fn problems<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::ClusterEvent>, TableError> {
+pub(crate) fn problems(table: &dyn Table) -> Result<Vec<pb::ClusterEvent>, TableError> {
     values(table, PROBLEMS, "problem row")
 }
 
 /// In the order of the ids.
-pub(crate) fn stores<T: Table + ?Sized>(table: &T) -> Result<Vec<(StoreId, pb::StoreRow)>, TableError> {
+pub(crate) fn stores(table: &dyn Table) -> Result<Vec<(StoreId, pb::StoreRow)>, TableError> {
     let id = |key| StoreId(u64::from_be_bytes(key));
     all(table, STORES, id, "store row")
 }
 
-pub(crate) fn user<T: Table + ?Sized>(table: &T, name: &str) -> Result<Option<pb::UserRow>, TableError> {
+pub(crate) fn user(table: &dyn Table, name: &str) -> Result<Option<pb::UserRow>, TableError> {
     get(table, &user_key(name), "user row")
 }
 
-pub(crate) fn count_users<T: Table + ?Sized>(table: &T) -> Result<usize, TableError> {
+pub(crate) fn count_users(table: &dyn Table) -> Result<usize, TableError> {
     count(table, USERS)
 }
 
 /// By name.
-pub(crate) fn users<T: Table + ?Sized>(table: &T) -> Result<Vec<(String, pb::UserRow)>, TableError> {
+pub(crate) fn users(table: &dyn Table) -> Result<Vec<(String, pb::UserRow)>, TableError> {
     let mut users = Vec::new();
     scan(table, USERS, &prefix_end(USERS), |key, value| {
         let name = key.get(1..).and_then(|name| std::str::from_utf8(name).ok());
@@ -294,66 +284,58 @@ pub(crate) fn users<T: Table + ?Sized>(table: &T) -> Result<Vec<(String, pb::Use
     Ok(users)
 }
 
-pub(crate) fn user_group<T: Table + ?Sized>(
-    table: &T,
-    name: &str,
-) -> Result<Option<pb::UserGroup>, TableError> {
+pub(crate) fn user_group(table: &dyn Table, name: &str) -> Result<Option<pb::UserGroup>, TableError> {
     get(table, &user_group_key(name), "row of a group of users")
 }
 
 /// By name.
-pub(crate) fn user_groups<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::UserGroup>, TableError> {
+pub(crate) fn user_groups(table: &dyn Table) -> Result<Vec<pb::UserGroup>, TableError> {
     values(table, USER_GROUPS, "row of a group of users")
 }
 
-pub(crate) fn area<T: Table + ?Sized>(table: &T, number: u64) -> Result<Option<pb::Area>, TableError> {
+pub(crate) fn area(table: &dyn Table, number: u64) -> Result<Option<pb::Area>, TableError> {
     get(table, &area_key(number), "area row")
 }
 
 /// By number.
-pub(crate) fn areas<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Area>, TableError> {
+pub(crate) fn areas(table: &dyn Table) -> Result<Vec<pb::Area>, TableError> {
     values(table, AREAS, "area row")
 }
 
-pub(crate) fn access_key<T: Table + ?Sized>(
-    table: &T,
-    id: &str,
-) -> Result<Option<pb::AccessKey>, TableError> {
+pub(crate) fn access_key(table: &dyn Table, id: &str) -> Result<Option<pb::AccessKey>, TableError> {
     get(table, &access_key_key(id), "access key row")
 }
 
 /// By id.
-pub(crate) fn access_keys<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::AccessKey>, TableError> {
+pub(crate) fn access_keys(table: &dyn Table) -> Result<Vec<pb::AccessKey>, TableError> {
     values(table, ACCESS_KEYS, "access key row")
 }
 
-pub(crate) fn count_access_keys<T: Table + ?Sized>(table: &T) -> Result<usize, TableError> {
+pub(crate) fn count_access_keys(table: &dyn Table) -> Result<usize, TableError> {
     count(table, ACCESS_KEYS)
 }
 
-pub(crate) fn share_link<T: Table + ?Sized>(table: &T, id: u64) -> Result<Option<pb::ShareLink>, TableError> {
+pub(crate) fn share_link(table: &dyn Table, id: u64) -> Result<Option<pb::ShareLink>, TableError> {
     get(table, &share_link_key(id), "share link row")
 }
 
-pub(crate) fn share_links<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::ShareLink>, TableError> {
+pub(crate) fn share_links(table: &dyn Table) -> Result<Vec<pb::ShareLink>, TableError> {
     values(table, SHARE_LINKS, "share link row")
 }
 
-pub(crate) fn invitation<T: Table + ?Sized>(
-    table: &T,
+pub(crate) fn invitation(
+    table: &dyn Table,
     number_hash: &[u8],
 ) -> Result<Option<pb::InvitationRow>, TableError> {
     get(table, &invitation_key(number_hash), "invitation row")
 }
 
 /// By the hashes of their numbers.
-pub(crate) fn invitations<T: Table + ?Sized>(
-    table: &T,
-) -> Result<Vec<([u8; 32], pb::InvitationRow)>, TableError> {
+pub(crate) fn invitations(table: &dyn Table) -> Result<Vec<([u8; 32], pb::InvitationRow)>, TableError> {
     all(table, INVITATIONS, |number_hash| number_hash, "invitation row")
 }
 
-fn count<T: Table + ?Sized>(table: &T, tag: &[u8]) -> Result<usize, TableError> {
+fn count(table: &dyn Table, tag: &[u8]) -> Result<usize, TableError> {
     let mut count = 0;
     scan(table, tag, &prefix_end(tag), |_, _| {
         count += 1;
@@ -362,7 +344,7 @@ fn count<T: Table + ?Sized>(table: &T, tag: &[u8]) -> Result<usize, TableError> 
     Ok(count)
 }
 
-fn values<T: Table + ?Sized, R: Message>(table: &T, tag: &[u8], what: &str) -> Result<Vec<R>, TableError> {
+fn values<R: Message>(table: &dyn Table, tag: &[u8], what: &str) -> Result<Vec<R>, TableError> {
     let mut values = Vec::new();
     scan(table, tag, &prefix_end(tag), |_, value| {
         values.push(decode(value, what)?);
@@ -371,8 +353,8 @@ fn values<T: Table + ?Sized, R: Message>(table: &T, tag: &[u8], what: &str) -> R
     Ok(values)
 }
 
-fn all<T: Table + ?Sized, I, R: Message, const N: usize>(
-    table: &T,
+fn all<I, R: Message, const N: usize>(
+    table: &dyn Table,
     tag: &[u8],
     id: impl Fn([u8; N]) -> I,
     what: &str,
@@ -387,7 +369,7 @@ fn all<T: Table + ?Sized, I, R: Message, const N: usize>(
     Ok(all)
 }
 
-fn get<T: Table + ?Sized, R: Message>(table: &T, key: &[u8], what: &str) -> Result<Option<R>, TableError> {
+fn get<R: Message>(table: &dyn Table, key: &[u8], what: &str) -> Result<Option<R>, TableError> {
     table.get(key)?.map(|bytes| decode(&bytes, what)).transpose()
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The registry uses the sessions of its group, as shards do (ADR 0008). Heartbeats have none: each describes the present.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::LEVEL_PLACEHOLDERS;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{SessionId, pb};
@@ -37,6 +37,7 @@ impl WriteId {
     /// # Errors
     /// If the table fails.
     pub fn in_log<T: Table + ?Sized>(self, view: &T, op: &Op, secret: &[u8]) -> Result<WriteId, TableError> {
+        let view: &dyn Table = &ByRef(view);
         if self == WriteId::NONE || schema::meta(view)?.is_none_or(|meta| meta.level < LEVEL_PLACEHOLDERS) {
             return Ok(WriteId::NONE);
         }

@@ -27,7 +27,7 @@ pub(crate) struct SettingsIndex {
 }
 
 impl SettingsIndex {
-    fn refresh<T: Table + ?Sized>(&mut self, view: &T) -> Result<(), TableError> {
+    fn refresh(&mut self, view: &dyn Table) -> Result<(), TableError> {
         let built_at = Some(group::clock(view)?);
         if self.built_at == built_at {
             return Ok(());
@@ -60,9 +60,9 @@ impl SettingsIndex {
 }
 
 impl Health {
-    pub(crate) fn find_settings<T: Table + ?Sized>(
+    pub(crate) fn find_settings(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         op: &pb::FindSettings,
         now: Time,
     ) -> Result<Step, Stop> {
@@ -94,33 +94,27 @@ impl Health {
     }
 }
 
-fn granted_areas<T: Table + ?Sized>(view: &T) -> Result<impl Iterator<Item = pb::Area> + use<T>, TableError> {
+fn granted_areas(view: &dyn Table) -> Result<impl Iterator<Item = pb::Area> + use<>, TableError> {
     Ok(schema::areas(view)?.into_iter().filter(|area| area.state() != pb::AreaState::Clearing))
 }
 
 /// Those of exports are no settings: they say what a bucket has.
-fn snapshots<T: Table + ?Sized>(view: &T) -> Result<impl Iterator<Item = pb::Pin> + use<T>, TableError> {
+fn snapshots(view: &dyn Table) -> Result<impl Iterator<Item = pb::Pin> + use<>, TableError> {
     Ok(schema::pins(view)?.into_iter().filter(|pin| !pin.is_of_export()))
 }
 
 /// Those that show an instant are no settings: the past has no successor.
-fn share_links<T: Table + ?Sized>(
-    view: &T,
-) -> Result<impl Iterator<Item = pb::ShareLink> + use<T>, TableError> {
+fn share_links(view: &dyn Table) -> Result<impl Iterator<Item = pb::ShareLink> + use<>, TableError> {
     Ok(schema::share_links(view)?.into_iter().filter(|link| link.at == 0))
 }
 
 /// Binds all settings of some directories to their successors, at one instant.
-pub(crate) fn rebind<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::Successors) -> Result<(), TableError> {
+pub(crate) fn rebind(tx: &mut Tx<'_>, op: &pb::Successors) -> Result<(), TableError> {
     let successors = BTreeMap::from_iter(op.successors.iter().map(|pair| (pair.old, pair.new)));
     Setting::ALL.into_iter().try_for_each(|setting| rebind_kind(tx, setting, &successors))
 }
 
-fn rebind_kind<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    setting: Setting,
-    successors: &BTreeMap<u64, u64>,
-) -> Result<(), TableError> {
+fn rebind_kind(tx: &mut Tx<'_>, setting: Setting, successors: &BTreeMap<u64, u64>) -> Result<(), TableError> {
     match setting {
         Setting::Grants => {
             // A directory is the top of one area at most.

@@ -60,7 +60,7 @@ fn id_of(token_hash: &[u8]) -> u64 {
 }
 
 /// Checks a request to add or remove a link.
-pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> {
     level::reached(view, LEVEL_NEEDS, "share links are")?;
     match &command {
         Command::AddShareLink(link) => validate(link)?,
@@ -79,11 +79,7 @@ fn validate(link: &pb::ShareLink) -> Result<(), pb::Error> {
 }
 
 /// Also deletes the rows of the links that have ended, so an idle cluster logs nothing for them.
-pub(crate) fn add<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    time: Time,
-    link: pb::ShareLink,
-) -> Result<Reply, Stop> {
+pub(crate) fn add(tx: &mut Tx<'_>, time: Time, link: pb::ShareLink) -> Result<Reply, Stop> {
     validate(&link)?;
     let latest = time.saturating_add(SHARE_LINK_LIFETIME_MAX + CLOCK_SLACK);
     if link.expires_at <= time.0 || link.expires_at > latest.0 {
@@ -115,13 +111,13 @@ pub(crate) fn add<T: Table + ?Sized>(
     Ok(answer(vec![link], None))
 }
 
-pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveShareLink) -> Result<Reply, Stop> {
+pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveShareLink) -> Result<Reply, Stop> {
     find(tx, op)?;
     tx.delete(schema::share_link_key(op.id))?;
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-fn find<T: Table + ?Sized>(view: &T, op: &pb::RemoveShareLink) -> Result<pb::ShareLink, Stop> {
+fn find(view: &dyn Table, op: &pb::RemoveShareLink) -> Result<pb::ShareLink, Stop> {
     let link = schema::share_link(view, op.id)?;
     Ok(link.filter(|link| op.user.is_empty() || link.user == op.user).ok_or_else(missing)?)
 }
@@ -131,11 +127,11 @@ fn missing() -> pb::Error {
 }
 
 /// Whether it can never work again: its time is over, or its maker was removed or has a new login.
-fn has_ended<T: Table + ?Sized>(view: &T, link: &pb::ShareLink, now: Time) -> Result<bool, TableError> {
+fn has_ended(view: &dyn Table, link: &pb::ShareLink, now: Time) -> Result<bool, TableError> {
     Ok(link.expires_at <= now.0 || has_lost_maker(view, link)?)
 }
 
-pub(crate) fn has_lost_maker<T: Table + ?Sized>(view: &T, link: &pb::ShareLink) -> Result<bool, TableError> {
+pub(crate) fn has_lost_maker(view: &dyn Table, link: &pb::ShareLink) -> Result<bool, TableError> {
     if link.user.is_empty() {
         return Ok(false);
     }
@@ -153,7 +149,7 @@ fn answer(mut links: Vec<pb::ShareLink>, pass: Option<pb::Pass>) -> Reply {
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn list<T: Table + ?Sized>(view: &T, op: &pb::ListShareLinks, now: Time) -> Result<Reply, TableError> {
+pub fn list(view: &dyn Table, op: &pb::ListShareLinks, now: Time) -> Result<Reply, TableError> {
     let mut links = Vec::new();
     for link in schema::share_links(view)? {
         if (op.user.is_empty() || link.user == op.user) && !has_ended(view, &link, now)? {
@@ -169,8 +165,8 @@ pub fn list<T: Table + ?Sized>(view: &T, op: &pb::ListShareLinks, now: Time) -> 
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn open<T: Table + ?Sized>(
-    view: &T,
+pub fn open(
+    view: &dyn Table,
     op: &pb::OpenShareLink,
     now: Time,
     key: &Key,
@@ -183,11 +179,7 @@ pub fn open<T: Table + ?Sized>(
     opened.or_else(Stop::reply)
 }
 
-fn link_and_pass<T: Table + ?Sized>(
-    view: &T,
-    op: &pb::OpenShareLink,
-    now: Time,
-) -> Result<(pb::ShareLink, Pass), Stop> {
+fn link_and_pass(view: &dyn Table, op: &pb::OpenShareLink, now: Time) -> Result<(pb::ShareLink, Pass), Stop> {
     let link = schema::share_link(view, id_of(&op.token_hash))?;
     let link = link.filter(|link| link.token_hash == op.token_hash && link.expires_at > now.0);
     let link = link.ok_or_else(missing)?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_machine::{Table, TableError, group};
+use eggs_machine::{ByRef, Table, TableError, group};
 use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{Message, Time, pb};
@@ -78,6 +78,7 @@ impl Health {
         op: &pb::ClusterMap,
         now: Time,
     ) -> Result<Arc<SharedMap>, TableError> {
+        let view: &dyn Table = &ByRef(view);
         let applied = group::clock(view)?;
         // A cluster that starts waits for what the first heartbeats say.
         let may_lag = (op.routes_only || op.known_version != 0) && now.since(self.started_at) >= STALE_AFTER;
@@ -95,9 +96,9 @@ impl Health {
     }
 
     /// A map that is younger than `age`. Daemons ask more often than that, so this builds none as a rule.
-    pub(crate) fn recent_map<T: Table + ?Sized>(
+    pub(crate) fn recent_map(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         now: Time,
         age: Duration,
     ) -> Result<Arc<SharedMap>, TableError> {

@@ -57,9 +57,9 @@ pub(crate) struct Lead {
 
 impl Health {
     /// A heartbeat. RG-5, RG-7, RG-21.
-    pub(crate) fn register_store<T: Table + ?Sized>(
+    pub(crate) fn register_store(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         op: &pb::RegisterStore,
         now: Time,
     ) -> Result<Step, Stop> {
@@ -216,9 +216,9 @@ impl Health {
     }
 
     /// RG-7: the memberships with news.
-    fn new_memberships<T: Table + ?Sized>(
+    fn new_memberships(
         &self,
-        view: &T,
+        view: &dyn Table,
         id: StoreId,
         op: &pb::RegisterStore,
     ) -> Result<Vec<pb::PutGroup>, TableError> {

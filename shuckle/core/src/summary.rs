@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::SHARDS;
 use eggs_proto::{GroupId, Time, flags, pb};
 
@@ -130,6 +130,7 @@ impl Health {
     /// # Errors
     /// If the table fails.
     pub fn summary<T: Table + ?Sized>(&self, view: &T, now: Time) -> Result<Summary, TableError> {
+        let view: &dyn Table = &ByRef(view);
         Ok(summarize(&self.map(view, now, false)?))
     }
 }

@@ -19,7 +19,7 @@ const USED_PARTS: u64 = 16;
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
 
 /// Whether rows have the host and the usage of disks.
-pub(crate) fn is_stored<T: Table + ?Sized>(view: &T) -> Result<bool, TableError> {
+pub(crate) fn is_stored(view: &dyn Table) -> Result<bool, TableError> {
     Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_PLACEHOLDERS))
 }
 

@@ -23,7 +23,7 @@ const GROUPS_OF_USER_MAX: usize = 32;
 const CHANGED_MAX: usize = 1024;
 
 /// Checks a request to change a group.
-pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeUserGroup) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::ChangeUserGroup) -> Result<Step, Stop> {
     level::reached(view, LEVEL_NEEDS, "groups are")?;
     check(op)?;
     Ok(log(Command::ChangeUserGroup(op.clone())))
@@ -42,7 +42,7 @@ fn check(op: &pb::ChangeUserGroup) -> Result<(), pb::Error> {
     [&op.name].into_iter().chain(&op.add).chain(&op.remove).try_for_each(|name| validate::user_name(name))
 }
 
-pub(crate) fn change<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::ChangeUserGroup) -> Result<Reply, Stop> {
+pub(crate) fn change(tx: &mut Tx<'_>, op: &pb::ChangeUserGroup) -> Result<Reply, Stop> {
     let mut meta = level::meta_at_needs(tx)?;
     check(op)?;
     if op.remove.is_empty() && !op.deletes {
@@ -69,7 +69,7 @@ pub(crate) fn change<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::ChangeUserG
 }
 
 /// Adds all of these users, or none (RG-2). A group that is missing is made.
-fn join<T: Table + ?Sized>(tx: &mut Tx<'_, T>, name: &str, names: &[String]) -> Result<(), Stop> {
+fn join(tx: &mut Tx<'_>, name: &str, names: &[String]) -> Result<(), Stop> {
     let stored = schema::user_group(tx, name)?;
     if stored.is_none() && schema::user_groups(tx)?.len() >= GROUPS_MAX {
         return Err(full(&format!("there are {GROUPS_MAX} groups")));
@@ -103,8 +103,8 @@ fn join<T: Table + ?Sized>(tx: &mut Tx<'_, T>, name: &str, names: &[String]) -> 
 }
 
 /// Grants to a group, or revokes.
-pub(crate) fn set_grant<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
+pub(crate) fn set_grant(
+    tx: &mut Tx<'_>,
     meta: &mut pb::RegistryMetaRow,
     name: &str,
     op: &pb::SetGrant,
@@ -126,8 +126,8 @@ pub(crate) fn set_grant<T: Table + ?Sized>(
 }
 
 /// Refuses a grant that would not fit into the pass of a user. `area` is `None` if the grant makes a new one.
-pub(crate) fn check_pass_room<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn check_pass_room(
+    view: &dyn Table,
     name: &str,
     user: &pb::UserRow,
     area: Option<u64>,
@@ -139,8 +139,8 @@ pub(crate) fn check_pass_room<T: Table + ?Sized>(
 }
 
 /// Ends the passes of a user who no longer has all that the `former` grants gave (RG-25). Returns whether it did.
-pub(crate) fn renumber_if_lost<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn renumber_if_lost(
+    view: &dyn Table,
     meta: &mut pb::RegistryMetaRow,
     user: &mut pb::UserRow,
     former: &[pb::Grant],
@@ -156,18 +156,12 @@ pub(crate) fn renumber_if_lost<T: Table + ?Sized>(
 }
 
 /// The grants of a user and of its groups, by area.
-pub(crate) fn grants_of<T: Table + ?Sized>(
-    view: &T,
-    user: &pb::UserRow,
-) -> Result<Vec<pb::Grant>, TableError> {
+pub(crate) fn grants_of(view: &dyn Table, user: &pb::UserRow) -> Result<Vec<pb::Grant>, TableError> {
     let groups = groups_of(view, user)?;
     Ok(highest(groups.iter().flat_map(|group| &group.grants).chain(&user.grants)))
 }
 
-pub(crate) fn groups_of<T: Table + ?Sized>(
-    view: &T,
-    user: &pb::UserRow,
-) -> Result<Vec<pb::UserGroup>, TableError> {
+pub(crate) fn groups_of(view: &dyn Table, user: &pb::UserRow) -> Result<Vec<pb::UserGroup>, TableError> {
     user.groups.iter().filter_map(|name| schema::user_group(view, name).transpose()).collect()
 }
 
@@ -181,12 +175,12 @@ fn highest<'a>(grants: impl Iterator<Item = &'a pb::Grant>) -> Vec<pb::Grant> {
     roles.into_iter().map(|(area, role)| pb::Grant { area, role }).collect()
 }
 
-fn members<T: Table + ?Sized>(view: &T, group: &str) -> Result<BTreeMap<String, pb::UserRow>, TableError> {
+fn members(view: &dyn Table, group: &str) -> Result<BTreeMap<String, pb::UserRow>, TableError> {
     let users = schema::users(view)?.into_iter();
     Ok(users.filter(|(_, user)| user.groups.iter().any(|its| its == group)).collect())
 }
 
-pub(crate) fn find<T: Table + ?Sized>(view: &T, name: &str) -> Result<pb::UserGroup, Stop> {
+pub(crate) fn find(view: &dyn Table, name: &str) -> Result<pb::UserGroup, Stop> {
     validate::user_name(name)?;
     let missing =
         || pb::Error { message: format!("there is no group {name}"), ..RegistryError::NotFound.bare() };
@@ -194,7 +188,7 @@ pub(crate) fn find<T: Table + ?Sized>(view: &T, name: &str) -> Result<pb::UserGr
 }
 
 /// By name, with their members.
-pub(crate) fn list<T: Table + ?Sized>(view: &T) -> Result<pb::UserGroups, TableError> {
+pub(crate) fn list(view: &dyn Table) -> Result<pb::UserGroups, TableError> {
     let mut groups = schema::user_groups(view)?;
     for (name, user) in schema::users(view)? {
         for its in &user.groups {

@@ -4,7 +4,7 @@
 //! 32 random bytes.
 
 use bytes::Bytes;
-use eggs_machine::{Table, TableError, Tx};
+use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::access::Role;
 use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_PLACEHOLDERS, USERS_MAX};
 use eggs_proto::mac::Key;
@@ -21,11 +21,7 @@ use crate::{access, access_keys, accounts, grants, schema, user_groups, validate
 /// The longest list of removed users. When it is full, all passes end, and it begins again.
 const REMOVED_MAX: usize = 1024;
 
-pub(crate) fn add<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    time: Time,
-    op: &pb::AddUser,
-) -> Result<Reply, Stop> {
+pub(crate) fn add(tx: &mut Tx<'_>, time: Time, op: &pb::AddUser) -> Result<Reply, Stop> {
     validate::add_user(op)?;
     let name = &op.name;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
@@ -65,7 +61,7 @@ pub(crate) fn authority() -> Reply {
     Reply::Authority(pb::Authority::default())
 }
 
-pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveUser) -> Result<Reply, Stop> {
+pub(crate) fn remove(tx: &mut Tx<'_>, op: &pb::RemoveUser) -> Result<Reply, Stop> {
     validate::user_name(&op.name)?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     let user = find(tx, &op.name)?;
@@ -77,14 +73,14 @@ pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveUser)
 }
 
 /// Checks a request for another role. Replicas of 0.2.0 cannot apply it.
-pub(crate) fn request_role<T: Table + ?Sized>(view: &T, op: &pb::SetRole) -> Result<Step, Stop> {
+pub(crate) fn request_role(view: &dyn Table, op: &pb::SetRole) -> Result<Step, Stop> {
     reached(view, LEVEL_PLACEHOLDERS, "changing a role is")?;
     validate::user(&op.name, op.role())?;
     Ok(log(pb::registry_command::Command::SetRole(op.clone())))
 }
 
 /// Gives the user a new number with the role. The ports refuse the old number, so running programs ask for a new pass (RG-25).
-pub(crate) fn set_role<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::SetRole) -> Result<Reply, Stop> {
+pub(crate) fn set_role(tx: &mut Tx<'_>, op: &pb::SetRole) -> Result<Reply, Stop> {
     validate::user(&op.name, op.role())?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut user = with_rights(tx, &op.name)?;
@@ -100,18 +96,14 @@ pub(crate) fn set_role<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::SetRole) 
 }
 
 /// Checks a request for a new login.
-pub(crate) fn request_renewal<T: Table + ?Sized>(view: &T, op: &pb::RenewUser) -> Result<Step, Stop> {
+pub(crate) fn request_renewal(view: &dyn Table, op: &pb::RenewUser) -> Result<Step, Stop> {
     reached(view, LEVEL_NEEDS, "renewing a login is")?;
     validate::renew_user(op)?;
     Ok(log(pb::registry_command::Command::RenewUser(op.clone())))
 }
 
 /// Replaces the login of a user, and ends its passes (RG-25). Its role and grants stay, and the access keys that others have made.
-pub(crate) fn renew<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    time: Time,
-    op: &pb::RenewUser,
-) -> Result<Reply, Stop> {
+pub(crate) fn renew(tx: &mut Tx<'_>, time: Time, op: &pb::RenewUser) -> Result<Reply, Stop> {
     validate::renew_user(op)?;
     let name = &op.name;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
@@ -160,7 +152,7 @@ fn end_passes(meta: &mut pb::RegistryMetaRow, number: u64, secret_hash: Bytes) {
     meta.removed.push(pb::RemovedUser { number, epoch: meta.epoch, secret_hash });
 }
 
-pub(crate) fn find<T: Table + ?Sized>(view: &T, name: &str) -> Result<pb::UserRow, Stop> {
+pub(crate) fn find(view: &dyn Table, name: &str) -> Result<pb::UserRow, Stop> {
     validate::user_name(name)?;
     let missing =
         || pb::Error { message: format!("there is no user {name}"), ..RegistryError::NotFound.bare() };
@@ -168,7 +160,7 @@ pub(crate) fn find<T: Table + ?Sized>(view: &T, name: &str) -> Result<pb::UserRo
 }
 
 /// A user that can have a role, grants and access keys.
-pub(crate) fn with_rights<T: Table + ?Sized>(view: &T, name: &str) -> Result<pb::UserRow, Stop> {
+pub(crate) fn with_rights(view: &dyn Table, name: &str) -> Result<pb::UserRow, Stop> {
     let user = find(view, name)?;
     if user.role() == pb::UserRole::Gateway {
         return Err(conflict(format!("{name} is a gateway, which has no rights of its own")).into());
@@ -177,7 +169,7 @@ pub(crate) fn with_rights<T: Table + ?Sized>(view: &T, name: &str) -> Result<pb:
 }
 
 /// By name.
-pub(crate) fn list<T: Table + ?Sized>(view: &T) -> Result<pb::ListUsersReply, TableError> {
+pub(crate) fn list(view: &dyn Table) -> Result<pb::ListUsersReply, TableError> {
     let users = schema::users(view)?.into_iter().map(|(name, user)| pb::User {
         name,
         role: user.role,
@@ -199,6 +191,7 @@ pub fn get_pass<T: Table + ?Sized>(
     view: &T,
     op: &pb::GetPass,
 ) -> Result<Result<Pass, pb::Error>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     let refusal = || {
         let message =
             "permission denied: this login is not valid, or its user was removed: ask whoever runs \
@@ -231,11 +224,7 @@ pub fn get_pass<T: Table + ?Sized>(
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn present_pass<T: Table + ?Sized>(
-    view: &T,
-    name: &str,
-    id: Option<u64>,
-) -> Result<Option<Pass>, TableError> {
+pub fn present_pass(view: &dyn Table, name: &str, id: Option<u64>) -> Result<Option<Pass>, TableError> {
     let Some(meta) = schema::meta(view)?.filter(|_| names::user_name(name)) else { return Ok(None) };
     let is_meant = |user: &pb::UserRow| {
         !user.is_expired && user.role() != pb::UserRole::Gateway && id.is_none_or(|id| id == id_of(user))
@@ -243,8 +232,8 @@ pub fn present_pass<T: Table + ?Sized>(
     schema::user(view, name)?.filter(is_meant).map(|user| pass_of(view, &meta, name, &user)).transpose()
 }
 
-pub(crate) fn pass_of<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn pass_of(
+    view: &dyn Table,
     meta: &pb::RegistryMetaRow,
     name: &str,
     user: &pb::UserRow,

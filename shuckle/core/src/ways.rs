@@ -17,7 +17,7 @@ use crate::machine::Stop;
 use crate::{level, schema};
 
 /// The ways for a pass with these grants, in ascending order.
-pub(crate) fn of_grants<T: Table + ?Sized>(view: &T, grants: &[pb::Grant]) -> Result<Vec<u64>, TableError> {
+pub(crate) fn of_grants(view: &dyn Table, grants: &[pb::Grant]) -> Result<Vec<u64>, TableError> {
     let mut ways = BTreeSet::new();
     for area in areas_of(view, grants)? {
         // A top that is not marked yet would be listed as an empty directory.
@@ -32,7 +32,7 @@ pub(crate) fn of_grants<T: Table + ?Sized>(view: &T, grants: &[pb::Grant]) -> Re
     Ok(ways.into_iter().collect())
 }
 
-fn areas_of<T: Table + ?Sized>(view: &T, grants: &[pb::Grant]) -> Result<Vec<pb::Area>, TableError> {
+fn areas_of(view: &dyn Table, grants: &[pb::Grant]) -> Result<Vec<pb::Area>, TableError> {
     grants.iter().filter_map(|grant| schema::area(view, grant.area).transpose()).collect()
 }
 
@@ -40,7 +40,7 @@ fn areas_of<T: Table + ?Sized>(view: &T, grants: &[pb::Grant]) -> Result<Vec<pb:
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn of_pass<T: Table + ?Sized>(view: &T, pass: &Pass) -> Result<Vec<pb::Area>, TableError> {
+pub fn of_pass(view: &dyn Table, pass: &Pass) -> Result<Vec<pb::Area>, TableError> {
     if pass.ways.is_empty() { Ok(Vec::new()) } else { areas_of(view, &pass.grants) }
 }
 
@@ -48,7 +48,7 @@ pub fn of_pass<T: Table + ?Sized>(view: &T, pass: &Pass) -> Result<Vec<pb::Area>
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn missing<T: Table + ?Sized>(view: &T) -> Result<Vec<pb::Area>, TableError> {
+pub fn missing(view: &dyn Table) -> Result<Vec<pb::Area>, TableError> {
     if schema::meta(view)?.is_none_or(|meta| meta.level < LEVEL_NEEDS) {
         return Ok(Vec::new());
     }
@@ -69,7 +69,7 @@ pub fn command(areas: Vec<pb::Area>) -> pb::RegistryCommand {
 }
 
 /// The new way comes first. Of the old one, what was found longest ago makes room.
-pub(crate) fn set<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::AreaList) -> Result<Reply, Stop> {
+pub(crate) fn set(tx: &mut Tx<'_>, op: pb::AreaList) -> Result<Reply, Stop> {
     level::meta_at_needs(tx)?;
     for pb::Area { number, mut way, .. } in op.areas {
         let Some(mut area) = schema::area(tx, number)? else { continue };

@@ -1,15 +1,15 @@
 //! Checks the rows of leases, locks and keys (LE-3, LE-4).
 
 use bytes::Bytes;
+use eggs_machine::TableError;
 use eggs_machine::table::{prefix_end, scan};
-use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, Message, pb};
 
 use super::Checker;
 use crate::leases::locks::{claims, leases};
 use crate::schema::{self, LockedFile, ShardTable};
 
-impl<T: Table + ?Sized> Checker<'_, T> {
+impl Checker<'_> {
     fn require(&mut self, holds: bool, invariant: &str, message: impl std::fmt::Display) {
         if !holds {
             self.reply

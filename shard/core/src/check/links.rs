@@ -1,13 +1,13 @@
 //! LN-4 in the rows of anchors, links and versions.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, pb};
 
 use super::Checker;
 use crate::schema;
 
-impl<T: Table + ?Sized> Checker<'_, T> {
+impl Checker<'_> {
     fn find_in_links(&mut self, message: String) {
         self.reply.findings.push(pb::Finding { invariant: "LN-4".to_owned(), message });
     }

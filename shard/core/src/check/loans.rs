@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::pb::LoanState;
 use eggs_proto::{InodeId, Message, pb};
 
@@ -14,7 +14,7 @@ use crate::{loans, pieces};
 /// A page ends once it has looked at this many pieces and loans, since the shard waits for it.
 pub(super) const PAGE_MAX: usize = 1 << 15;
 
-impl<T: Table + ?Sized> Checker<'_, T> {
+impl Checker<'_> {
     fn find_ln(&mut self, number: u32, message: impl std::fmt::Display) {
         self.reply
             .findings

@@ -1,12 +1,12 @@
 //! Compares the index of a large directory with its entries (SH-28).
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::{InodeId, Time, pb};
 
 use super::Checker;
 use crate::{name_index, schema};
 
-impl<T: Table + ?Sized> Checker<'_, T> {
+impl Checker<'_> {
     fn index(&self, directory: InodeId) -> Result<Option<pb::NameIndex>, TableError> {
         let row = self.look::<pb::DirectoryRow>(&schema::directory_key(directory))?;
         Ok(row.as_ref().and_then(name_index::of))

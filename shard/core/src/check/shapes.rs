@@ -1,8 +1,8 @@
 //! fsck of the counts of spans (SH-24).
 
 use bytes::Bytes;
+use eggs_machine::TableError;
 use eggs_machine::table::scan;
-use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, Message, pb};
 
 use super::Checker;
@@ -12,7 +12,7 @@ use crate::shapes::{Tally, is_counted, is_published_or_writing};
 /// The most U rows that are added up for one N row, since the shard waits for it.
 const SUMMED_MAX: u64 = 1 << 16;
 
-impl<T: Table + ?Sized> Checker<'_, T> {
+impl Checker<'_> {
     /// What a file adds to the counts.
     fn tally(&self, file: InodeId) -> Result<Tally, TableError> {
         let mut tally = Tally::default();

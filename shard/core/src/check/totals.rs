@@ -1,7 +1,7 @@
 //! Recounts directories, and compares with their tallies (TO-1).
 
 use bytes::Bytes;
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::pb::Totals;
 use eggs_proto::{InodeId, Message, pb};
 
@@ -12,7 +12,7 @@ use crate::tally::{self, Owner};
 /// A recount reads one state, and all shards of the host wait for it. Of a directory with more rows, only the children are checked.
 const ROWS_MAX: usize = 1 << 15;
 
-impl<T: Table + ?Sized> Checker<'_, T> {
+impl Checker<'_> {
     fn miscounted(&mut self, message: impl std::fmt::Display) {
         self.reply.findings.push(pb::Finding { invariant: "TO-1".to_owned(), message: message.to_string() });
     }

@@ -1,13 +1,13 @@
 //! SH-29: the version states of entries.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, Time, pb};
 
 use super::Checker;
 use crate::{schema, versions};
 
-impl<T: Table + ?Sized> Checker<'_, T> {
+impl Checker<'_> {
     pub(super) fn living_version(&mut self, what: &str, row: &pb::EdgeRow) {
         let Some(state) = row.version else { return };
         self.state(what, state, row.created_at);

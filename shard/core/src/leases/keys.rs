@@ -15,7 +15,7 @@ use crate::schema::{self, Key, ShardTable};
 /// Keys in one reply: about 2 MiB with the longest values.
 const PAGE_KEYS: usize = 512;
 
-pub(crate) fn put<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::PutKey) -> Answer {
+pub(crate) fn put(context: &mut Context<'_, '_>, op: pb::PutKey) -> Answer {
     let pb::PutKey { directory, name, value, expected, lifetime_ms } = op;
     if value.len() > VALUE_BYTES_MAX {
         return Err(ShardError::TooLarge.with(format_args!("a value of {} bytes", value.len())).into());
@@ -39,17 +39,13 @@ pub(crate) fn put<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::P
     Ok(reply)
 }
 
-pub(crate) fn remove<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::RemoveKey) -> Answer {
+pub(crate) fn remove(context: &mut Context<'_, '_>, op: &pb::RemoveKey) -> Answer {
     let old = context.expected_key(op.directory, &op.name, op.expected)?.ok_or(ShardError::NotFound)?;
     context.replace_key(InodeId(op.directory), &op.name, Some(old), None)?;
     done()
 }
 
-pub(crate) fn list<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::ListKeys,
-) -> Result<pb::ListKeysReply, Stop> {
+pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListKeys) -> Result<pb::ListKeysReply, Stop> {
     let version = version(shard, view, op.directory, &op.name)?;
     let key = |name: &[u8]| schema::named_key(InodeId(op.directory), name);
     let (from, to) = match op.name.is_empty() {
@@ -68,12 +64,7 @@ pub(crate) fn list<T: Table + ?Sized>(
 }
 
 /// When a key changed last, or with an empty name any key of the directory. 0: there is none.
-pub(super) fn version<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    directory: u64,
-    name: &[u8],
-) -> Result<u64, Stop> {
+pub(super) fn version(shard: ShardId, view: &dyn Table, directory: u64, name: &[u8]) -> Result<u64, Stop> {
     let directory = local_directory(shard, directory)?;
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
     if row.is_none_or(|row| row.owner == 0) {
@@ -88,7 +79,7 @@ pub(super) fn version<T: Table + ?Sized>(
     Ok(row.map_or(0, |row| row.number))
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Removes the keys of a directory that goes for good.
     pub fn forget_keys(&mut self, directory: InodeId) -> Result<(), TableError> {
         if self.meta().keys == 0 {

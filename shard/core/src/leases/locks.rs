@@ -15,7 +15,7 @@ use super::{Effect, bounded, living, named};
 use crate::context::{Answer, Context, Stop};
 use crate::schema::{self, Key, LockedFile, ShardTable};
 
-pub(crate) fn set<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetLock) -> Answer {
+pub(crate) fn set(context: &mut Context<'_, '_>, op: &pb::SetLock) -> Answer {
     let (file, range) = checked(context.shard, op.lock)?;
     let action =
         LockAction::try_from(op.action).map_err(|_| ShardError::Malformed.with("action on a lock"))?;
@@ -70,11 +70,7 @@ pub(crate) fn set<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::
     Ok(pb::write_result::Result::Lock(reply))
 }
 
-pub(crate) fn test<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::TestLock,
-) -> Result<pb::TestLockReply, Stop> {
+pub(crate) fn test(shard: ShardId, view: &dyn Table, op: &pb::TestLock) -> Result<pb::TestLockReply, Stop> {
     let (file, range) = checked(shard, op.lock)?;
     let row: LocksRow = schema::get(view, &schema::locks_key(file))?.unwrap_or_default();
     let asked = LockClaim { lease: op.lease, range: Some(range), ..Default::default() };
@@ -85,7 +81,7 @@ pub(crate) fn test<T: Table + ?Sized>(
 }
 
 /// What a lease should know of the files about which it was told after `seen`.
-pub(super) fn news<T: Table + ?Sized>(view: &T, lease: u64, seen: u64) -> Result<pb::AwaitChangeReply, Stop> {
+pub(super) fn news(view: &dyn Table, lease: u64, seen: u64) -> Result<pb::AwaitChangeReply, Stop> {
     let pb::LeaseRow { noticed_at: version, recalled, .. } = living(view, lease)?;
     let mut reply = pb::AwaitChangeReply { version, recalled, ..Default::default() };
     if reply.version == seen {
@@ -124,7 +120,7 @@ fn checked(shard: ShardId, lock: Option<pb::FileLock>) -> Result<(LockedFile, pb
     }
 }
 
-fn holder<T: Table + ?Sized>(view: &T, claim: LockClaim) -> Result<pb::LockHolder, TableError> {
+fn holder(view: &dyn Table, claim: LockClaim) -> Result<pb::LockHolder, TableError> {
     let lease: pb::LeaseRow = named(view, &schema::lease_key(claim.lease))?;
     Ok(pb::LockHolder { range: claim.range, holder: lease.holder, lingers: lease.lingers })
 }
@@ -138,7 +134,7 @@ pub(crate) fn leases(row: &LocksRow) -> BTreeSet<u64> {
 }
 
 /// The files on which a lease has claims, and when it was last told of each.
-fn files<T: Table + ?Sized>(view: &T, lease: u64) -> Result<Vec<(LockedFile, u64)>, TableError> {
+fn files(view: &dyn Table, lease: u64) -> Result<Vec<(LockedFile, u64)>, TableError> {
     let mut files = Vec::new();
     for (key, value) in view.first_rows(schema::CLAIMED, lease, LEASE_FILES_MAX as usize)? {
         if let Some(Key::Claimed(_, file)) = Key::parse(&key) {
@@ -148,7 +144,7 @@ fn files<T: Table + ?Sized>(view: &T, lease: u64) -> Result<Vec<(LockedFile, u64
     Ok(files)
 }
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Removes all that a lease holds or waits for.
     pub(super) fn free_locks(&mut self, lease: u64) -> Result<(), TableError> {
         for (file, _) in files(&*self.tx, lease)? {

@@ -11,7 +11,7 @@ use super::{Effect, bounded};
 use crate::context::{Answer, Context, Stop, done};
 use crate::schema;
 
-pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::TakeReaderLease) -> Answer {
+pub(crate) fn take(context: &mut Context<'_, '_>, op: pb::TakeReaderLease) -> Answer {
     let pb::TakeReaderLease { token, holder } = op;
     if holder.len() > HOLDER_BYTES_MAX {
         return Err(ShardError::NameTooLong.with("holder of a lease").into());
@@ -28,7 +28,7 @@ pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::
     Ok(pb::write_result::Result::Lease(pb::LeaseReply { lease, ends_at: 0 }))
 }
 
-pub(crate) fn end<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::EndReaderLease) -> Answer {
+pub(crate) fn end(context: &mut Context<'_, '_>, op: &pb::EndReaderLease) -> Answer {
     let pb::Reader { lease, token } = op.reader.unwrap_or_default();
     if token_of(&*context.tx, lease)? != token {
         return Err(ShardError::LeaseEnded.into());
@@ -36,10 +36,7 @@ pub(crate) fn end<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::
     expire(context, &pb::ExpireReaderLease { lease })
 }
 
-pub(crate) fn expire<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: &pb::ExpireReaderLease,
-) -> Answer {
+pub(crate) fn expire(context: &mut Context<'_, '_>, op: &pb::ExpireReaderLease) -> Answer {
     token_of(&*context.tx, op.lease)?;
     context.change_meta().reader_leases -= 1;
     context.effects.push(Effect::ReaderEnded { lease: op.lease });
@@ -48,7 +45,7 @@ pub(crate) fn expire<T: Table + ?Sized>(
 }
 
 /// Refuses a lease that has ended, or is not a reader's.
-fn token_of<T: Table + ?Sized>(view: &T, lease: u64) -> Result<u64, Stop> {
+fn token_of(view: &dyn Table, lease: u64) -> Result<u64, Stop> {
     let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
     let token = row.map(|row| row.reader_token).filter(|&token| token != 0);
     token.ok_or_else(|| ShardError::LeaseEnded.into())

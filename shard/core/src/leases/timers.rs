@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use eggs_machine::table::scan;
-use eggs_machine::{Table, TableError};
+use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::{ShardId, pb};
 
 use super::{Effect, LOCK_OPS_MAX, lifetime};
@@ -44,6 +44,7 @@ impl Timers {
         view: &T,
         now: Duration,
     ) -> Result<(), TableError> {
+        let view: &dyn Table = &ByRef(view);
         self.forget(shard);
         scan(view, &[schema::LEASE], &[schema::LEASE + 1], |key, value| {
             if let Some(Key::Lease(lease)) = Key::parse(key) {

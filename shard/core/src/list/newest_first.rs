@@ -15,7 +15,7 @@ use crate::schema;
 /// A stretch of time with more deaths than this is halved.
 const STRETCH_ROWS_MAX: usize = 32;
 
-impl<T: Table + ?Sized> Page<'_, T> {
+impl Page<'_> {
     pub(super) fn dead_newest_first(&mut self, directory: InodeId) -> Result<(), TableError> {
         let mut rows = self.dead_rows(directory, ROWS_AT_ONCE.min(self.limit + 1));
         while let Some((key, _)) = rows.peek()? {
@@ -49,8 +49,8 @@ impl<T: Table + ?Sized> Page<'_, T> {
 }
 
 /// The rows of one name, newest first.
-struct Deaths<'a, T: ?Sized> {
-    view: &'a T,
+struct Deaths<'a> {
+    view: &'a dyn Table,
     directory: InodeId,
     name: Bytes,
     /// The newest rows that are left, oldest first.
@@ -61,10 +61,10 @@ struct Deaths<'a, T: ?Sized> {
     looked_at: usize,
 }
 
-impl<'a, T: Table + ?Sized> Deaths<'a, T> {
+impl<'a> Deaths<'a> {
     /// `rows` are at the name, and go on after it.
     fn new(
-        rows: &mut Rows<'a, T>,
+        rows: &mut Rows<'a>,
         directory: InodeId,
         name: &Bytes,
         times: Range<u64>,

@@ -16,8 +16,8 @@ use crate::schema::{self, Key};
 type Range = (Vec<u8>, Vec<u8>);
 
 /// A page of at most `limit` names. `None`: the index cannot tell.
-pub(crate) fn changed<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn changed(
+    view: &dyn Table,
     directory: InodeId,
     index: pb::NameIndex,
     wanted: &pb::ChangesWanted,
@@ -64,8 +64,8 @@ fn later_than(tag: u8, directory: InodeId, time: u64) -> Range {
 }
 
 /// `ranges` are in the order of their keys.
-fn page<T: Table + ?Sized>(
-    view: &T,
+fn page(
+    view: &dyn Table,
     ranges: &[Range],
     cursor: &[u8],
     limit: usize,

@@ -2,7 +2,6 @@
 //!
 //! Its interval is empty, so no instant shows it (SH-29). No living name changes, and neither do the times of the directory.
 
-use eggs_machine::Table;
 use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeType, ServiceError, ShardError, TransactionId, pb};
 
@@ -10,7 +9,7 @@ use crate::context::{Answer, Context, linked};
 use crate::edges::{not_locked, quoted};
 use crate::schema;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::AddMarker) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::AddMarker) -> Answer {
     let (directory, mut row) = context.directory(op.directory)?;
     if let Some(taken) = context.edge(directory, &op.name)? {
         not_locked(&taken, &op.name, TransactionId(0))?;

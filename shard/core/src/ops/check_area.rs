@@ -3,7 +3,7 @@
 //! The shard decides what it can from its own rows, and reports the rest to the janitor.
 
 use bytes::Bytes;
-use eggs_machine::{Row, Table, TableError};
+use eggs_machine::{Row, TableError};
 use eggs_proto::{InodeId, pb};
 
 use super::unmark;
@@ -12,8 +12,8 @@ use crate::departed;
 use crate::schema::{self, Key};
 
 /// Opens a file whose lenders are all in the area, or reports it. `place` is its directory and name, if they are known.
-pub(super) fn file<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+pub(super) fn file(
+    context: &mut Context<'_, '_>,
     (file, row): (InodeId, &pb::FileRow),
     place: Option<(InodeId, &[u8])>,
     op: &pb::MarkArea,
@@ -35,8 +35,8 @@ pub(super) fn file<T: Table + ?Sized>(
 }
 
 /// Records in a dead entry where its target of another shard is, or asks for that.
-pub(super) fn entry<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+pub(super) fn entry(
+    context: &mut Context<'_, '_>,
     directory: &pb::DirectoryRow,
     (key, value): &Row,
     op: &pb::MarkArea,

@@ -4,7 +4,7 @@
 //! The collector says what is due; what must not go whatever it says is checked here (GC-2, GC-4, GC-5, GC-7), and left out. Inodes of
 //! other shards take a transaction, and so do directories below level 3.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
@@ -14,7 +14,7 @@ use crate::ops::purge_file;
 use crate::removal;
 use crate::schema::{self, ShardTable};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Collect) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Collect) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let order = removal::order(op.removal.as_ref())?;
     if order.pins_read_at == 0 || op.deaths.len() > BATCH_OPS_MAX {
@@ -40,8 +40,8 @@ enum Fate {
     Absent,
 }
 
-fn collect<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn collect(
+    context: &mut Context<'_, '_>,
     directory: InodeId,
     named: &pb::CollectedDeath,
     order: &pb::Removal,
@@ -71,10 +71,7 @@ fn collect<T: Table + ?Sized>(
 
 /// SH-26. A transaction that removes, undeletes or purges the directory locks it with its first step, and fails there if it is gone.
 /// A removed directory has no living entries (SH-4).
-fn may_collect_directory<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
-    directory: InodeId,
-) -> Result<bool, TableError> {
+fn may_collect_directory(context: &Context<'_, '_>, directory: InodeId) -> Result<bool, TableError> {
     if context.meta().level < LEVEL_PLACEHOLDERS {
         return Ok(false);
     }

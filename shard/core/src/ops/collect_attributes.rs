@@ -2,7 +2,6 @@
 //!
 //! It takes only what was replaced a grace before the collector read the snapshots, so it is safe however late it arrives (GC-5).
 
-use eggs_machine::Table;
 use eggs_proto::{Time, pb};
 
 use crate::context::{Answer, Context};
@@ -12,10 +11,7 @@ use crate::removal;
 /// Rows of one step. All shards of the host wait meanwhile.
 const STEP_ROWS: usize = 256;
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: &pb::CollectAttributes,
-) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CollectAttributes) -> Answer {
     let order = removal::order(op.removal.as_ref())?;
     let until = order.pins_read_at.min(context.time.0).saturating_sub(order.grace_ns);
     let due = archive::due(&*context.tx, Time(until), STEP_ROWS + 1)?;

@@ -16,7 +16,7 @@ use crate::tally::Owner;
 /// The rows of one step, for which all shards of a host wait.
 const ROWS: usize = 256;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::CountEntries) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CountEntries) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     if context.tx.get(&schema::directory_key(directory))?.is_none() {
         return done();
@@ -33,8 +33,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 /// Returns where the next step continues, if there is one.
-fn count_after<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn count_after(
+    context: &mut Context<'_, '_>,
     directory: InodeId,
     cursor: &[u8],
 ) -> Result<Option<Bytes>, TableError> {
@@ -50,7 +50,7 @@ fn count_after<T: Table + ?Sized>(
     Ok(None)
 }
 
-fn count<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, (key, value): &Row) -> Result<(), TableError> {
+fn count(context: &mut Context<'_, '_>, (key, value): &Row) -> Result<(), TableError> {
     match Key::parse(key) {
         Some(Key::Living(directory, name)) => {
             let row: pb::EdgeRow = schema::decode(value.clone())?;

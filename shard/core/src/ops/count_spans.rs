@@ -14,7 +14,7 @@ use crate::shapes::{ALL, is_published_or_writing};
 /// The rows of one step, for which all shards of a host wait. The last file of a step is counted whole.
 const ROWS: usize = 256;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, _: &pb::CountSpans) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, _: &pb::CountSpans) -> Answer {
     context.change_meta().counted_until = match context.meta().counted_until {
         None => clear(context)?.then_some(0),
         Some(ALL) => return done(),
@@ -25,7 +25,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, _: &pb:
 }
 
 /// The group has reached level 3. A new one needs no further step.
-pub(super) fn begin<T: Table + ?Sized>(context: &mut Context<'_, '_, T>) -> Result<(), TableError> {
+pub(super) fn begin(context: &mut Context<'_, '_>) -> Result<(), TableError> {
     let until = directories_after(context, 0)?;
     let is_done = until == before_files() && context.meta().next_block == 1;
     context.change_meta().counted_until = Some(if is_done { ALL } else { until });
@@ -38,10 +38,7 @@ fn before_files() -> u64 {
 }
 
 /// Notes the policies of the next directories. Returns up to which one that is done.
-fn directories_after<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    until: u64,
-) -> Result<u64, TableError> {
+fn directories_after(context: &mut Context<'_, '_>, until: u64) -> Result<u64, TableError> {
     let from = after(&schema::directory_key(InodeId(until)));
     let rows = context.tx.page(&from, &prefix_end(&[schema::DIRECTORY]), ROWS)?;
     let mut last = until;
@@ -56,7 +53,7 @@ fn directories_after<T: Table + ?Sized>(
 }
 
 /// Deletes old counts. Returns whether none is left.
-fn clear<T: Table + ?Sized>(context: &mut Context<'_, '_, T>) -> Result<bool, TableError> {
+fn clear(context: &mut Context<'_, '_>) -> Result<bool, TableError> {
     let mut is_clear = true;
     for tag in [schema::COUNT, schema::LISTED] {
         let rows = context.tx.page(&[tag], &prefix_end(&[tag]), ROWS)?;
@@ -67,7 +64,7 @@ fn clear<T: Table + ?Sized>(context: &mut Context<'_, '_, T>) -> Result<bool, Ta
 }
 
 /// Counts the next files. Returns up to which one all are counted.
-fn count_after<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, until: u64) -> Result<u64, TableError> {
+fn count_after(context: &mut Context<'_, '_>, until: u64) -> Result<u64, TableError> {
     let from = prefix_end(&schema::id_key(schema::SPAN, until));
     let rows = context.tx.page(&from, &prefix_end(&[schema::SPAN]), ROWS)?;
     let mut last = until;

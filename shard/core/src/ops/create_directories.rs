@@ -3,7 +3,6 @@
 //! Undo, DiscardDirectories: they go, as if they had never been.
 
 use bytes::Bytes;
-use eggs_machine::Table;
 use eggs_proto::limits::MKDIR_NAMES_MAX;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
@@ -11,10 +10,7 @@ use super::create_directory::make;
 use crate::context::{Answer, Context, Stop, check_name, done, linked, local_directory};
 use crate::schema::{self, ShardTable, Step};
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: &pb::CreateDirectories,
-) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CreateDirectories) -> Answer {
     if !InodeId(op.owner).is_directory() {
         return Err(ShardError::Malformed.with(format_args!("owner {}", InodeId(op.owner))).into());
     }
@@ -33,8 +29,8 @@ pub(crate) struct Last {
 }
 
 /// Makes a directory, in it the directory of the first name, and so on. Returns the first; no name leads to it yet.
-pub(crate) fn make_all<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+pub(crate) fn make_all(
+    context: &mut Context<'_, '_>,
     (owner, areas): (u64, &[u64]),
     names: &[Bytes],
     on_the_way: Option<pb::NewAttributes>,
@@ -59,10 +55,7 @@ pub(crate) fn make_all<T: Table + ?Sized>(
     Ok(first)
 }
 
-pub(crate) fn undo<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: &pb::DiscardDirectories,
-) -> Answer {
+pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::DiscardDirectories) -> Answer {
     let first = local_directory(context.shard, op.directory)?;
     let made = context.made_by(op.transaction, Step::CreateDirectories)?;
     if made != first.0 || op.names.len() >= MKDIR_NAMES_MAX {
@@ -84,8 +77,8 @@ pub(crate) fn undo<T: Table + ?Sized>(
 }
 
 /// Nothing was ever in the directory but what it was made with.
-fn only_holds<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
+fn only_holds(
+    context: &Context<'_, '_>,
     directory: InodeId,
     entry: Option<(&[u8], InodeId)>,
 ) -> Result<(), Stop> {

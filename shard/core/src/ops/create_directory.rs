@@ -1,14 +1,14 @@
 //! CreateDirectory, a step: a directory that no edge leads to yet.
 //! Undo, DiscardDirectory: it goes, as if it had never been.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done, linked, local_directory, permissions};
 use crate::schema::{self, ShardTable, Step};
 use crate::xattrs;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::CreateDirectory) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::CreateDirectory) -> Answer {
     if !InodeId(op.owner).is_directory() {
         return Err(ShardError::Malformed.with(format_args!("owner {}", InodeId(op.owner))).into());
     }
@@ -19,8 +19,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 /// A new directory's row.
-pub(crate) fn make<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+pub(crate) fn make(
+    context: &mut Context<'_, '_>,
     directory: InodeId,
     (owner, areas): (u64, &[u64]),
     attributes: Option<pb::NewAttributes>,
@@ -55,7 +55,7 @@ fn keeping_nothing() -> pb::Policies {
     pb::Policies { retention: Some(pb::Retention { kept, ..Default::default() }), ..Default::default() }
 }
 
-pub(crate) fn undo<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::DiscardDirectory) -> Answer {
+pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::DiscardDirectory) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let made = context.made_by(op.transaction, Step::CreateDirectory)?;
     if made != directory.0 {

@@ -18,7 +18,7 @@ use crate::{departed, schema};
 /// Deaths of a name that are read to find one that the writer has missed. Only those that may be hidden from it are passed over.
 const DEATHS_READ: usize = 64;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::DropVersion) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answer {
     let key = check_request(op)?;
     let revives = !op.revive_as.is_empty();
     let (directory, mut row) = match revives {
@@ -78,8 +78,8 @@ fn check_request(op: &pb::DropVersion) -> Result<&[u8], pb::Error> {
 }
 
 /// Whether an object has a name of the key, other than the one that is `freed`.
-fn keeps_object<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
+fn keeps_object(
+    context: &Context<'_, '_>,
     directory: InodeId,
     key: &[u8],
     freed: Option<&[u8]>,
@@ -93,8 +93,8 @@ fn keeps_object<T: Table + ?Sized>(
 }
 
 /// Refuses a writer that has missed a death. What left the directory before a grant is hidden from some writers (AR-6), and does not count.
-fn check_seen<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
+fn check_seen(
+    context: &Context<'_, '_>,
     (directory, row): (InodeId, &pb::DirectoryRow),
     key: &[u8],
     op: &pb::DropVersion,
@@ -111,8 +111,8 @@ fn check_seen<T: Table + ?Sized>(
     Ok(())
 }
 
-fn has_later_death<T: Table + ?Sized>(
-    view: &T,
+fn has_later_death(
+    view: &dyn Table,
     death: Death<'_>,
     directory: &pb::DirectoryRow,
 ) -> Result<bool, TableError> {
@@ -127,8 +127,8 @@ fn has_later_death<T: Table + ?Sized>(
 }
 
 /// The entry that lives again. `newest` is `None` if the key has got an object meanwhile.
-fn revivable<'a, T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
+fn revivable<'a>(
+    context: &Context<'_, '_>,
     op: &pb::DropVersion,
     newest: Option<Version<'a>>,
     freed: Option<&[u8]>,
@@ -147,8 +147,8 @@ fn revivable<'a, T: Table + ?Sized>(
     Ok((death, row))
 }
 
-fn mark_dropped<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn mark_dropped(
+    context: &mut Context<'_, '_>,
     directory: InodeId,
     version: Version<'_>,
 ) -> Result<(), TableError> {

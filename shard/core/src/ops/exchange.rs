@@ -1,12 +1,11 @@
 //! Exchange: two names of one directory come to lead to each other's inode, at one instant.
 
-use eggs_machine::Table;
 use eggs_proto::{InodeId, TransactionId, pb};
 
 use crate::context::{Answer, Context, linked};
 use crate::publish::expect;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Exchange) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Exchange) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let one = context.free_edge(directory, &op.name, TransactionId(0))?;
     let other = context.free_edge(directory, &op.other_name, TransactionId(0))?;

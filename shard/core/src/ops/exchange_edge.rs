@@ -1,7 +1,6 @@
 //! ExchangeEdge, a step: a name leads to another inode from now on, which was elsewhere until now; the one it led to goes
 //! there.
 
-use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 
 use super::link_edge::target;
@@ -9,7 +8,7 @@ use crate::areas;
 use crate::context::{Answer, Context, linked};
 use crate::edges::quoted;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ExchangeEdge) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ExchangeEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     areas::check_same(&op.areas, &row.areas)?;
     let new = target(context, op.new_target, TransactionId(op.transaction))?;

@@ -14,12 +14,12 @@ use crate::schema::{self, Key};
 pub(crate) const ROWS_MAX: usize = 1024;
 
 /// The rows that a command looks at after one that ended with the file `last` (0: the first, or one that reached the end).
-pub(crate) fn next_rows<T: Table + ?Sized>(view: &T, last: u64) -> Result<Vec<Row>, TableError> {
+pub(crate) fn next_rows(view: &dyn Table, last: u64) -> Result<Vec<Row>, TableError> {
     let from = if last == 0 { vec![schema::EDEN] } else { after(&schema::eden_key(InodeId(last))) };
     view.page(&from, &first_deferred_key(), ROWS_MAX)
 }
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ExpireEden) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ExpireEden) -> Answer {
     let last = context.meta().expire_after;
     let rows = next_rows(&*context.tx, last)?;
     let mut looked_at = (rows.len() == ROWS_MAX).then(|| rows[rows.len() - 1].0.clone());

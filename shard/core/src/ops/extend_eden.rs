@@ -1,17 +1,12 @@
 //! ExtendEden: completes the span in progress, adds pieces and lenders, places the next span; with none of these, only pushes the
 //! deadline out. CertifyEarly: only completes the span.
 
-use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context};
 use crate::eden::{GARBAGE_BLOCKS_MAX, check_place, garbage};
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: pb::ExtendEden,
-    choices: &pb::ChosenOp,
-) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::ExtendEden, choices: &pb::ChosenOp) -> Answer {
     let (file, mut row) = context.writing(op.file, op.cookie)?;
     let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
     let size = row.size + certified.as_ref().map_or(0, |span| u64::from(span.size));
@@ -38,8 +33,8 @@ pub(crate) fn apply<T: Table + ?Sized>(
     Ok(context.keep_eden(file, &mut row, blocks, choices.under_spread)?)
 }
 
-pub(crate) fn certify_early<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+pub(crate) fn certify_early(
+    context: &mut Context<'_, '_>,
     pb::CertifyEarly { file, cookie, certify }: pb::CertifyEarly,
     choices: &pb::ChosenOp,
 ) -> Answer {

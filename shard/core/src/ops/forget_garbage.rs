@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use eggs_machine::Table;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
@@ -11,7 +10,7 @@ use crate::context::{Answer, Context, done};
 use crate::garbage::{Cleared, SPANS_MAX};
 use crate::horizon::NO_SERVICE;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ForgetGarbage) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ForgetGarbage) -> Answer {
     if op.blocks.len() > PAGE_ENTRIES_MAX as usize {
         return Err(ShardError::Malformed.with(format_args!("{} blocks at once", op.blocks.len())).into());
     }

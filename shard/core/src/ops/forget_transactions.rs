@@ -1,7 +1,6 @@
 //! ForgetTransactions: the coordinator has recorded these as finished, so their outcomes may go. What
 //! is older than `floor` has ended everywhere: a late duplicate of one of its steps is refused (SH-13).
 
-use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done};
@@ -12,10 +11,7 @@ const OUTCOMES_MAX: usize = 256;
 /// Transactions one operation forgets: a bounded piece of work.
 const TRANSACTIONS_MAX: usize = 16_384;
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: &pb::ForgetTransactions,
-) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ForgetTransactions) -> Answer {
     if op.transactions.len() > TRANSACTIONS_MAX {
         return Err(ShardError::Malformed.with("too many transactions to forget").into());
     }

@@ -13,7 +13,7 @@ use crate::edges::quoted;
 use crate::publish::expect;
 use crate::{areas, schema};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::HardLink) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::HardLink) -> Answer {
     let (file, to) = (context.local(op.file)?, InodeId(op.new_directory));
     if file.is_directory() {
         return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
@@ -57,8 +57,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 /// Moves a file to a new anchor, and gives its name a link. The caller writes the anchor's row.
-fn first_link<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn first_link(
+    context: &mut Context<'_, '_>,
     file: InodeId,
     op: &pb::HardLink,
 ) -> Result<(InodeId, pb::DirectoryRow), Stop> {
@@ -93,8 +93,8 @@ fn first_link<T: Table + ?Sized>(
 }
 
 /// Makes a link, and counts it as named in the row of its anchor. It has the type of `file`, so that a walk stops at a symlink.
-fn new_link<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn new_link(
+    context: &mut Context<'_, '_>,
     file: InodeId,
     directory: InodeId,
     anchor: InodeId,
@@ -122,7 +122,7 @@ fn new_link<T: Table + ?Sized>(
     Ok(link)
 }
 
-pub(crate) fn mark<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::MarkLink) -> Answer {
+pub(crate) fn mark(context: &mut Context<'_, '_>, op: &pb::MarkLink) -> Answer {
     let link = context.local(op.link)?;
     let Some(row) = context.anchored(link)? else { return done() };
     context.mark_link(link, op.named, Time(op.at).min(context.time))?;

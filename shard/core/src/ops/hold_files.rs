@@ -3,7 +3,6 @@
 //! With a holder, neither a purge nor the collector takes them until the holder releases them or falls silent (GC-12). Without one,
 //! nothing can release them, so only the collector leaves them, for an hour (GC-4).
 
-use eggs_machine::Table;
 use eggs_proto::limits::{BATCH_OPS_MAX, HOLD, IN_USE};
 use eggs_proto::{ServiceError, ShardError, Time, pb};
 
@@ -13,7 +12,7 @@ use crate::schema;
 /// The holders that a row tells apart. Thousands of hosts may read one file.
 const HOLDERS_MAX: usize = 32;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::HoldFiles) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::HoldFiles) -> Answer {
     if op.files.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} files at once", op.files.len())).into());
     }

@@ -1,12 +1,11 @@
 //! Lend: published files of this shard get loans for files of other shards. fsck also makes lost loans again with it.
 
-use eggs_machine::Table;
 use eggs_proto::{InodeId, pb};
 
 use crate::context::{Answer, Context};
 use crate::{loans, schema};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Lend) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Lend) -> Answer {
     for loan in loans::bounded(&op.loans)? {
         loans::regular_file(context.local(loan.lender)?.0)?;
         loans::regular_file(loan.borrower)?;

@@ -4,7 +4,6 @@
 //! borrow from it, whatever happens to directories, and it becomes garbage when the writer is gone.
 
 use bytes::Bytes;
-use eggs_machine::Table;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop, local_directory};
@@ -12,11 +11,7 @@ use crate::eden::sums;
 use crate::publish::expect;
 use crate::{areas, reserved, schema, xattrs};
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: &pb::LinkEden,
-    choices: &pb::ChosenOp,
-) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LinkEden, choices: &pb::ChosenOp) -> Answer {
     context.check_fence(op.not_after)?;
     let (file, row) = match &op.contents {
         None => context.writing(op.file, op.cookie)?,
@@ -45,8 +40,8 @@ pub(crate) fn apply<T: Table + ?Sized>(
     Ok(reply)
 }
 
-fn park<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn park(
+    context: &mut Context<'_, '_>,
     (file, row): (InodeId, pb::EdenRow),
     op: &pb::LinkEden,
     choices: &pb::ChosenOp,
@@ -84,8 +79,8 @@ struct Place<'a> {
 }
 
 /// Ends an eden file, and returns the row that the caller stores for it. A refusal comes before any change.
-fn finish<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn finish(
+    context: &mut Context<'_, '_>,
     (file, mut row): (InodeId, pb::EdenRow),
     op: &pb::LinkEden,
     choices: &pb::ChosenOp,
@@ -122,11 +117,7 @@ fn finish<T: Table + ?Sized>(
 
 /// Blocks that were replaced while the file was written may hold bytes: they stay listed under an
 /// eden file of their own that has already expired. So do the loans that no piece has used.
-fn keep_garbage<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    file: InodeId,
-    row: &mut pb::EdenRow,
-) -> Result<(), Stop> {
+fn keep_garbage(context: &mut Context<'_, '_>, file: InodeId, row: &mut pb::EdenRow) -> Result<(), Stop> {
     if row.garbage.is_empty() && row.unused_lenders.is_empty() {
         return Ok(());
     }

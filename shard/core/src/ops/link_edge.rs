@@ -7,7 +7,7 @@ use crate::context::{Answer, Context, Stop};
 use crate::publish::expect;
 use crate::{areas, schema};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LinkEdge) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LinkEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     areas::check_same(&op.areas, &row.areas)?;
     let transaction = TransactionId(op.transaction);
@@ -26,8 +26,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 /// The edge of the empty directory that a moved one replaces.
-fn replaced_directory<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
+fn replaced_directory(
+    context: &Context<'_, '_>,
     directory: InodeId,
     op: &pb::LinkEdge,
 ) -> Result<pb::EdgeRow, Stop> {
@@ -40,8 +40,8 @@ fn replaced_directory<T: Table + ?Sized>(
 }
 
 /// The target; one of this shard must exist (SH-3). A directory may be locked by the transaction, which revived it.
-pub(crate) fn target<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
+pub(crate) fn target(
+    context: &Context<'_, '_>,
     id: u64,
     transaction: TransactionId,
 ) -> Result<InodeId, Stop> {

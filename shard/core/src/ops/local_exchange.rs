@@ -1,6 +1,5 @@
 //! LocalExchange: names in two directories of this shard come to lead to each other's file or symlink, in one step.
 
-use eggs_machine::Table;
 use eggs_proto::{TransactionId, pb};
 
 use super::local_move::{different, movable};
@@ -8,7 +7,7 @@ use crate::areas;
 use crate::context::{Answer, Context, linked};
 use crate::publish::expect;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LocalExchange) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalExchange) -> Answer {
     let (target, other_target) = (movable(op.target)?, movable(op.other_target)?);
     different(op.directory, op.other_directory)?;
     let (directory, row) = context.directory(op.directory)?;

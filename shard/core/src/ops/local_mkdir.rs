@@ -1,6 +1,5 @@
 //! LocalMkdir: new directories on their parent's shard, each in the one before, in one step.
 
-use eggs_machine::Table;
 use eggs_proto::limits::{MKDIR_NAMES_MAX, PATH_BYTES_MAX};
 use eggs_proto::{ServiceError, ShardError, TransactionId, balance, pb};
 
@@ -8,7 +7,7 @@ use super::create_directories::{Last, make_all};
 use crate::context::{Answer, Context};
 use crate::{trees, xattrs};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LocalMkdir) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalMkdir) -> Answer {
     let (parent, row) = context.directory(op.parent)?;
     let Some((name, below)) = op.names.split_first().filter(|_| op.names.len() <= MKDIR_NAMES_MAX) else {
         return Err(ShardError::Malformed.with(format_args!("{} directories", op.names.len())).into());

@@ -1,13 +1,12 @@
 //! LocalMove: a file or symlink goes to another directory of this shard, in one step.
 
-use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
 use crate::areas;
 use crate::context::{Answer, Context};
 use crate::publish::expect;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LocalMove) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalMove) -> Answer {
     let target = movable(op.target)?;
     different(op.old_directory, op.new_directory)?;
     let (from, from_row) = context.directory(op.old_directory)?;

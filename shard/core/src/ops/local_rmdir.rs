@@ -6,7 +6,6 @@
 //! - All of its entries are locked. They may have been moved away already; and it has to stay until they are unlinked.
 //! - Another directory owns it. It was moved here, and that is still to be set.
 
-use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
 use super::set_owner::leave;
@@ -17,7 +16,7 @@ use crate::schema::{self, ShardTable};
 /// So many entries are read to find one that is not locked.
 const ENTRIES_READ: usize = 64;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LocalRmdir) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalRmdir) -> Answer {
     let target = local_directory(context.shard, op.target)?;
     let (parent, parent_row) = context.directory(op.parent)?;
     let edge = context.free_edge(parent, &op.name, TransactionId(0))?;
@@ -35,7 +34,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     done()
 }
 
-fn check_empty<T: Table + ?Sized>(context: &Context<'_, '_, T>, directory: InodeId) -> Result<(), Stop> {
+fn check_empty(context: &Context<'_, '_>, directory: InodeId) -> Result<(), Stop> {
     let page = context.tx.first_rows(schema::LIVING, directory.0, ENTRIES_READ)?;
     if page.is_empty() {
         return Ok(());

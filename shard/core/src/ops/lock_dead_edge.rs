@@ -2,7 +2,6 @@
 //! back or purges it meanwhile.
 //! FreeDeadEdge ends it: the target lives, so that the edge does not own it any more, or (undo) it does not.
 
-use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, check_name, done, local_directory};
@@ -10,7 +9,7 @@ use crate::dead_edges::Death;
 use crate::schema::{self, Step};
 use crate::{areas, versions};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockDeadEdge) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockDeadEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
     let transaction = TransactionId(op.transaction);
@@ -25,7 +24,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     done()
 }
 
-pub(crate) fn free<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::FreeDeadEdge) -> Answer {
+pub(crate) fn free(context: &mut Context<'_, '_>, op: &pb::FreeDeadEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     check_name(&op.name)?;
     let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };

@@ -2,13 +2,12 @@
 //! Or it is removed already and is to be purged: then it must not have dead entries either.
 //! Undo, UnlockDirectory. That also ends the lock of a directory that was revived.
 
-use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, Stop, done, local_directory};
 use crate::schema::{self, ShardTable, Step};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockDirectory) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockDirectory) -> Answer {
     if InodeId(op.directory) == InodeId::ROOT {
         return Err(ShardError::IsRoot.into());
     }
@@ -29,10 +28,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 /// A directory that is removed, and that nobody works on.
-pub(crate) fn removed<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
-    id: u64,
-) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+pub(crate) fn removed(context: &Context<'_, '_>, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
     let id = local_directory(context.shard, id)?;
     let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &schema::directory_key(id))?;
     let row = row.ok_or_else(|| ShardError::NotFound.with(format_args!("directory {id}")))?;
@@ -45,7 +41,7 @@ pub(crate) fn removed<T: Table + ?Sized>(
     Ok((id, row))
 }
 
-pub(crate) fn undo<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::UnlockDirectory) -> Answer {
+pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::UnlockDirectory) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     if context.outcome(op.transaction, Step::ReviveDirectory)?.is_none() {
         context.forbid_if_late(op.transaction, Step::LockDirectory)?;

@@ -1,7 +1,6 @@
 //! LockEdge, a step: nobody but the transaction can change the edge until it is unlocked or unlinked.
 //! Undo, UnlockEdge.
 
-use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 
 use crate::areas;
@@ -9,7 +8,7 @@ use crate::context::{Answer, Context, done, local_directory};
 use crate::edges::quoted;
 use crate::schema::Step;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockEdge) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     areas::check_same(&op.areas, &row.areas)?;
     let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;
@@ -22,7 +21,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     done()
 }
 
-pub(crate) fn undo<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::UnlockEdge) -> Answer {
+pub(crate) fn undo(context: &mut Context<'_, '_>, op: &pb::UnlockEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let edge = context.edge(directory, &op.name)?;
     context.forbid_if_late(op.transaction, Step::LockEdge)?;

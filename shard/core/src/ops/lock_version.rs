@@ -1,6 +1,5 @@
 //! LockVersion: a version gets an object lock or a legal hold (SH-31, ADR 0081). The leader has asked the registry ([`crate::object_lock`]).
 
-use eggs_machine::Table;
 use eggs_proto::text::utc_minute;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
@@ -8,7 +7,7 @@ use crate::context::{Answer, Context, done};
 use crate::schema;
 use crate::versions::Version;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockVersion) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockVersion) -> Answer {
     let entry = op.entry.as_ref().ok_or_else(|| ShardError::Malformed.with("a lock without its entry"))?;
     // A lock on one name would not stop a write through another one.
     if InodeId(entry.target).is_link() || InodeId(op.directory).is_anchor() {

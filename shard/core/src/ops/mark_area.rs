@@ -19,7 +19,7 @@ use crate::schema::{self, Key};
 /// The entries of one step, for which all shards of a host wait.
 const ROWS: usize = 256;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::MarkArea) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::MarkArea) -> Answer {
     let (inode, mut reply) = (context.local(op.inode)?, pb::MarkAreaReply::default());
     if op.area == 0 {
         return Err(ShardError::Malformed.with("area 0").into());
@@ -46,8 +46,8 @@ fn mark(areas: &mut Vec<u64>, op: &pb::MarkArea) -> bool {
 }
 
 /// `place` is its directory and name, if the step has met it there.
-fn mark_file<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn mark_file(
+    context: &mut Context<'_, '_>,
     file: InodeId,
     place: Option<(InodeId, &[u8])>,
     op: &pb::MarkArea,
@@ -77,8 +77,8 @@ fn mark_file<T: Table + ?Sized>(
     Ok(())
 }
 
-fn mark_directory<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn mark_directory(
+    context: &mut Context<'_, '_>,
     directory: InodeId,
     op: &pb::MarkArea,
     reply: &mut pb::MarkAreaReply,
@@ -136,11 +136,7 @@ fn mark_directory<T: Table + ?Sized>(
 }
 
 /// The next entries, first the living ones and then the dead, and the cursor after them.
-fn page<T: Table + ?Sized>(
-    view: &T,
-    directory: InodeId,
-    cursor: &[u8],
-) -> Result<(Vec<Row>, Bytes), TableError> {
+fn page(view: &dyn Table, directory: InodeId, cursor: &[u8]) -> Result<(Vec<Row>, Bytes), TableError> {
     let mut rows = Vec::new();
     for tag in [schema::LIVING, schema::DEAD] {
         let first = schema::id_key(tag, directory.0);

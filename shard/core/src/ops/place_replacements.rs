@@ -36,18 +36,14 @@ impl Meant {
 }
 
 /// The span, when the blocks at those indexes are the ones that are meant.
-pub(crate) fn meant<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::PlaceReplacements,
-) -> Result<Meant, Stop> {
+pub(crate) fn meant(shard: ShardId, view: &dyn Table, op: &pb::PlaceReplacements) -> Result<Meant, Stop> {
     let file = local(shard, op.file)?;
     blocks_of(view, file, op.offset, &op.indexes, &op.blocks)
 }
 
 /// As [`meant`], of a file of this shard.
-pub(crate) fn blocks_of<T: Table + ?Sized>(
-    view: &T,
+pub(crate) fn blocks_of(
+    view: &dyn Table,
     file: InodeId,
     offset: u64,
     indexes: &[u32],
@@ -81,8 +77,8 @@ pub(crate) fn blocks_of<T: Table + ?Sized>(
     Ok(Meant { file, span, blocks: there, indexes, writing })
 }
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+pub(crate) fn apply(
+    context: &mut Context<'_, '_>,
     op: &pb::PlaceReplacements,
     choices: &pb::ChosenOp,
 ) -> Answer {

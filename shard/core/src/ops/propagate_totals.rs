@@ -11,7 +11,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use crate::context::{Answer, Context, done, local_directory};
 use crate::{schema, totals};
 
-pub(crate) fn count_in<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::CountIn) -> Answer {
+pub(crate) fn count_in(context: &mut Context<'_, '_>, op: &pb::CountIn) -> Answer {
     let (inode, counted_in, counted_since) = (context.local(op.inode)?, op.directory, op.since);
     let directory = InodeId(counted_in);
     if !directory.is_directory() || directory == inode || inode == InodeId::ROOT || inode.is_anchor() {
@@ -41,7 +41,7 @@ pub(crate) fn count_in<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: 
     answer(context, inode)
 }
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::TellTotals) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::TellTotals) -> Answer {
     let report = op.report.unwrap_or_default();
     let (directory, child) = (local_directory(context.shard, report.counted_in)?, InodeId(report.inode));
     if context.tx.get(&schema::directory_key(directory))?.is_none() {
@@ -67,7 +67,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     answer(context, directory)
 }
 
-pub(crate) fn propagated<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Told) -> Answer {
+pub(crate) fn propagated(context: &mut Context<'_, '_>, op: &pb::Told) -> Answer {
     let inode = context.local(op.inode)?;
     let key = schema::unpropagated_key(inode);
     let Some(mark) = schema::get::<pb::ChangedRow, _>(&*context.tx, &key)? else { return done() };
@@ -81,7 +81,7 @@ pub(crate) fn propagated<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op
 }
 
 /// The report of an inode as it is now.
-pub(super) fn answer<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, inode: InodeId) -> Answer {
+pub(super) fn answer(context: &mut Context<'_, '_>, inode: InodeId) -> Answer {
     context.store_tallies()?;
     totals::read::report(&*context.tx, inode)?.map_or_else(done, |report| Ok(Reply::Totals(report)))
 }

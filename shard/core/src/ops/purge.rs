@@ -3,7 +3,6 @@
 //!
 //! The directory may be removed. What lives is never touched: a dead edge owns nothing that lives (SH-16).
 
-use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop, done, local_directory};
@@ -12,7 +11,7 @@ use crate::edges::quoted;
 use crate::ops::{hold_files, purge_file};
 use crate::{removal, schema};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Purge) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Purge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
     // People need not wait for anything.
@@ -41,7 +40,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 /// GC-12. The client has checked this, but a program may have opened the file since, and clients up to 0.3.0 do not check.
-fn check_unused<T: Table + ?Sized>(context: &Context<'_, '_, T>, file: InodeId) -> Result<(), Stop> {
+fn check_unused(context: &Context<'_, '_>, file: InodeId) -> Result<(), Stop> {
     let row: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(file))?;
     match row.is_some_and(|row| hold_files::in_use_until(&row.uses) > context.time.0) {
         true => Err(removal::still_needed("a program has it open").into()),
@@ -49,7 +48,7 @@ fn check_unused<T: Table + ?Sized>(context: &Context<'_, '_, T>, file: InodeId) 
     }
 }
 
-pub(crate) fn step<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::PurgeDeadEdge) -> Answer {
+pub(crate) fn step(context: &mut Context<'_, '_>, op: &pb::PurgeDeadEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
     let row = context.owning_edge(death, op.target, TransactionId(op.transaction))?;

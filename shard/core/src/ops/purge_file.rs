@@ -16,7 +16,7 @@ const SPANS_AT_ONCE: usize = 64;
 /// A cookie nobody was given: nobody writes it.
 pub(crate) const NO_WRITER: u64 = 1;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::PurgeFile) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::PurgeFile) -> Answer {
     let file = context.local(op.file)?;
     if file.is_directory() {
         return Err(ShardError::IsDirectory.with(format_args!("inode {file}")).into());
@@ -26,10 +26,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 /// Of what is not there nothing is left to purge.
-pub(crate) fn purge<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    file: InodeId,
-) -> Result<(), TableError> {
+pub(crate) fn purge(context: &mut Context<'_, '_>, file: InodeId) -> Result<(), TableError> {
     if file.is_link() {
         return context.purge_link(file);
     }
@@ -54,10 +51,7 @@ pub(crate) fn purge<T: Table + ?Sized>(
 }
 
 /// Purges those of the files that are nameless and have no loans, and then their lenders in the same way.
-pub(crate) fn purge_unlent<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    mut files: Vec<InodeId>,
-) -> Result<(), TableError> {
+pub(crate) fn purge_unlent(context: &mut Context<'_, '_>, mut files: Vec<InodeId>) -> Result<(), TableError> {
     while let Some(file) = files.pop() {
         if let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &schema::file_key(file))?
             && row.nameless
@@ -70,8 +64,8 @@ pub(crate) fn purge_unlent<T: Table + ?Sized>(
 }
 
 /// Makes garbage of a published file. Returns the lenders that have lost a loan by that.
-fn remove<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn remove(
+    context: &mut Context<'_, '_>,
     file: InodeId,
     row: pb::FileRow,
 ) -> Result<Vec<InodeId>, TableError> {

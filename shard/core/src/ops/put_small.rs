@@ -1,6 +1,5 @@
 //! PutSmall: creates, fills and links a small file or a symlink in one step, or makes a pipe, socket, device or placeholder.
 
-use eggs_machine::Table;
 use eggs_proto::limits::{INLINE_BYTES_MAX, PATH_BYTES_MAX};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, SpecialFile, TransactionId, pb};
 
@@ -8,7 +7,7 @@ use crate::context::{Answer, Context};
 use crate::publish::expect;
 use crate::{schema, span, xattrs};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::PutSmall) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::PutSmall) -> Answer {
     context.check_fence(op.not_after)?;
     let kind = check_contents(&op)?;
     let (directory, directory_row, name) =

@@ -1,13 +1,12 @@
 //! RecordScrub: every block of these files was looked at and was right. Files that were purged meanwhile are left out.
 
-use eggs_machine::Table;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::RecordScrub) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::RecordScrub) -> Answer {
     if op.files.len() > PAGE_ENTRIES_MAX as usize {
         return Err(ShardError::Malformed.with(format_args!("{} files at once", op.files.len())).into());
     }

@@ -1,13 +1,12 @@
 //! RemoveDirectory, a step: a directory that the transaction has locked, and whose name is gone, loses its owner.
 
-use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use super::set_owner::leave;
 use crate::context::{Answer, Context, done, local_directory};
 use crate::schema::{self, Step};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::RemoveDirectory) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::RemoveDirectory) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let key = schema::directory_key(directory);
     let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &key)?;

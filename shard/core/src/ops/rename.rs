@@ -1,12 +1,11 @@
 //! Rename: another name in the same directory.
 
-use eggs_machine::Table;
 use eggs_proto::{InodeId, TransactionId, pb};
 
 use crate::context::{Answer, Context, linked};
 use crate::versions::is_same_key;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Rename) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Rename) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let edge = context.free_edge(directory, &op.old_name, TransactionId(0))?;
     if op.old_name == op.new_name {

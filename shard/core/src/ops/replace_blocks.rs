@@ -1,16 +1,11 @@
 //! ReplaceBlocks: other block services for some blocks of the span in progress.
 
-use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context};
 use crate::eden::{GARBAGE_BLOCKS_MAX, check_services, garbage, placed_blocks};
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: &pb::ReplaceBlocks,
-    choices: &pb::ChosenOp,
-) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ReplaceBlocks, choices: &pb::ChosenOp) -> Answer {
     let (file, mut row) = context.writing(op.file, op.cookie)?;
     let room = GARBAGE_BLOCKS_MAX.saturating_sub(row.garbage.len());
     let blocks = pending_blocks(&mut row)?;

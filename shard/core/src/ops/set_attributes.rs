@@ -1,6 +1,6 @@
 //! SetAttributes: of a directory, file or symlink. Contents never change. What the attributes were is kept ([`crate::past`]).
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::properties::{NOTED, RECORD};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb, xattr_alias};
@@ -9,7 +9,7 @@ use crate::context::{Answer, Context, done, permissions};
 use crate::inherit::{pairs, stored};
 use crate::{holds, schema, xattrs};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::SetAttributes) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::SetAttributes) -> Answer {
     let inode = context.behind_link(context.local(op.inode)?)?;
     if inode.is_directory() {
         let (_, mut row) = context.directory(op.inode)?;
@@ -112,8 +112,8 @@ fn set<V: Copy + PartialEq>(field: &mut V, value: Option<V>) -> Option<V> {
     Some(std::mem::replace(field, value))
 }
 
-fn keep<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn keep(
+    context: &mut Context<'_, '_>,
     inode: InodeId,
     replaced: pb::PastAttributesRow,
     changed_at: u64,

@@ -1,6 +1,6 @@
 //! SetLevel: from here on the group does what this level can do. Its leader writes it, when all stores can ([`crate::level`]).
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::{LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, pb, policy, retention};
 
@@ -8,7 +8,7 @@ use super::count_spans;
 use crate::context::{Answer, Context, done};
 use crate::{level, schema};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetLevel) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetLevel) -> Answer {
     level::known(op.level)?;
     let before = context.meta().level;
     if op.level > before {
@@ -29,7 +29,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 /// The policies that a new cluster begins with, if people have not been faster.
-fn keep<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, keep_ns: u64) -> Result<(), TableError> {
+fn keep(context: &mut Context<'_, '_>, keep_ns: u64) -> Result<(), TableError> {
     let key = schema::directory_key(InodeId::ROOT);
     let Some(mut row) = schema::get::<pb::DirectoryRow, _>(&*context.tx, &key)? else { return Ok(()) };
     let mut policies = row.policies.take().unwrap_or_default();

@@ -1,21 +1,20 @@
 //! SetOwner, a step: a directory that was moved belongs to another one.
 
-use eggs_machine::Table;
 use eggs_proto::limits::FORMER_PARENTS_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, Stop, done};
 use crate::schema;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetOwner) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetOwner) -> Answer {
     let (directory, row) = owned(context, op.directory, op.owner)?;
     context.put(schema::directory_key(directory), &row)?;
     done()
 }
 
 /// The directory's row with its new owner.
-pub(crate) fn owned<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
+pub(crate) fn owned(
+    context: &Context<'_, '_>,
     directory: u64,
     owner: u64,
 ) -> Result<(InodeId, pb::DirectoryRow), Stop> {
@@ -31,7 +30,7 @@ pub(crate) fn owned<T: Table + ?Sized>(
 }
 
 /// Notes where the directory was until now: what it held then is kept for as long as the policies there say.
-pub(crate) fn leave<T: Table + ?Sized>(context: &Context<'_, '_, T>, row: &mut pb::DirectoryRow) {
+pub(crate) fn leave(context: &Context<'_, '_>, row: &mut pb::DirectoryRow) {
     if !context.has_past() {
         return;
     }

@@ -1,6 +1,5 @@
 //! SetOwners, a step: directories of one shard that were exchanged belong to others. All of them, or none.
 
-use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use super::set_owner::owned;
@@ -10,7 +9,7 @@ use crate::schema;
 /// An exchange has two.
 const DIRECTORIES_MAX: usize = 2;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetOwners) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetOwners) -> Answer {
     if op.owners.is_empty() || op.owners.len() > DIRECTORIES_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} owners", op.owners.len())).into());
     }

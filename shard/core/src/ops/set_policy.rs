@@ -1,14 +1,13 @@
 //! SetPolicy: one policy of a directory, or inherit it again. How long the past is kept is said by SetRetention; programs of
 //! 0.1.0 say it here.
 
-use eggs_machine::Table;
 use eggs_proto::retention::{self, Word};
 use eggs_proto::{ServiceError, ShardError, pb, policy};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::SetPolicy) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::SetPolicy) -> Answer {
     let (directory, mut row) = context.directory(op.directory)?;
     let mut policies = row.policies.take().unwrap_or_default();
     let kind = op.kind();

@@ -1,12 +1,11 @@
 //! SetQuota: limits what lives below a directory. The quota is inherited with the policies, and [`crate::quota`] holds it.
 
-use eggs_machine::Table;
 use eggs_proto::{pb, totals};
 
 use crate::context::{Answer, Context, done};
 use crate::{schema, tally};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetQuota) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetQuota) -> Answer {
     let mut quota = op.quota.unwrap_or_default();
     let (directory, mut row) = context.directory(quota.directory)?;
     if !op.sets_all {

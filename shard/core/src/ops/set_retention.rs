@@ -1,6 +1,5 @@
 //! SetRetention: how long the past, the versions and the files of a directory are kept. Words that are not named stay as they are.
 
-use eggs_machine::Table;
 use eggs_proto::pb::VersioningChange;
 use eggs_proto::retention::{self, LOCKED, Lifetime, Word};
 use eggs_proto::versions::LOCK_NEEDS_VERSIONING;
@@ -9,7 +8,7 @@ use eggs_proto::{ServiceError, ShardError, Time, pb};
 use crate::context::{Answer, Context, done};
 use crate::schema;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetRetention) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetRetention) -> Answer {
     let (directory, mut row) = context.directory(op.directory)?;
     let malformed = |what: String| ShardError::Malformed.with(what);
     let set = op.set.unwrap_or_default();

@@ -1,12 +1,11 @@
 //! SetSharing: the policy `share` of a directory. Writers follow it, as they do the other policies on how files are stored.
 
-use eggs_machine::Table;
 use eggs_proto::{pb, policy};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetSharing) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetSharing) -> Answer {
     let (directory, mut row) = context.directory(op.directory)?;
     let mut policies = row.policies.take().unwrap_or_default();
     policy::set_share(&mut policies, op.share);

@@ -2,13 +2,12 @@
 //!
 //! The successor's own history must not end sooner because a writer has published it. So its former retention can be extended.
 
-use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb, retention};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetSuccessor) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetSuccessor) -> Answer {
     let successor = InodeId(op.successor);
     if op.successor == op.directory || !(successor.is_null() || successor.is_directory()) {
         return Err(ShardError::Malformed.with(format_args!("successor {successor}")).into());

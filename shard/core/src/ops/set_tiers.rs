@@ -1,12 +1,11 @@
 //! SetTiers: the policies `cloud`, `local` and `spill` of a directory. The janitor and writers follow them.
 
-use eggs_machine::Table;
 use eggs_proto::{pb, tiers};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetTiers) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetTiers) -> Answer {
     let (directory, mut row) = context.directory(op.directory)?;
     let mut policies = row.policies.take().unwrap_or_default();
     tiers::change(&mut policies, op.set.unwrap_or_default(), op.unset.unwrap_or_default());

@@ -1,14 +1,13 @@
 //! SettleEdge, a step: a name that the transaction has locked leads to another inode as of the instant at which the
 //! other name was given to what it led to; it is unlocked.
 
-use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, Time, TransactionId, pb};
 
 use super::link_edge::target;
 use crate::context::{Answer, Context, done};
 use crate::edges::quoted;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SettleEdge) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SettleEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
     let new = target(context, op.new_target, TransactionId(op.transaction))?;
     let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;

@@ -4,14 +4,13 @@
 //! A restore skips numbers, too (BK-4). That holds at every level: the backup may be from just before the shard was raised, and the only
 //! replica that applies the command is the restored one. Ids of leases are instants, so they need no gap.
 
-use eggs_machine::Table;
 use eggs_proto::limits::{DIRECTORIES_SKIPPED_BY_RESTORE, LEVEL_LOANS, NUMBER_END};
 use eggs_proto::pb;
 
 use super::take_numbers::GIVES_NUMBERS;
 use crate::context::{Answer, Context, done};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SkipNumbers) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SkipNumbers) -> Answer {
     let gives_numbers = context.has_past() && context.shard == GIVES_NUMBERS;
     let (now, meta) = (context.time, context.change_meta());
     if meta.level >= LEVEL_LOANS {

@@ -11,11 +11,7 @@ use crate::context::{Answer, Context, Stop};
 use crate::eden::{check_place, cut_note};
 use crate::{areas, reserved, schema, xattrs};
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: pb::StartEden,
-    choices: &pb::ChosenOp,
-) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::StartEden, choices: &pb::ChosenOp) -> Answer {
     if choices.cookie == 0 {
         return Err(ShardError::Internal.with("no cookie was chosen").into());
     }
@@ -51,7 +47,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
 }
 
 /// Refuses what is neither a directory of this shard nor a published file.
-fn beside<T: Table + ?Sized>(context: &Context<'_, '_, T>, id: u64) -> Result<(), Stop> {
+fn beside(context: &Context<'_, '_>, id: u64) -> Result<(), Stop> {
     // To replicas of 0.1.0 a pipe is a file, too (SH-21).
     if InodeId(id).kind() != Some(InodeType::File) {
         return context.directory_or_anchor(id).map(drop);

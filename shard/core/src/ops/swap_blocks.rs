@@ -4,7 +4,6 @@
 //! Refused when the blocks that were copied are not the span's any more (SH-18): then somebody else was quicker, or the
 //! contents were swapped, and what was copied here is garbage itself.
 
-use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done};
@@ -12,11 +11,7 @@ use crate::eden::{check_proven, garbage};
 use crate::ops::place_replacements::{Meant, blocks_of};
 use crate::{block_index, schema};
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: &pb::SwapBlocks,
-    choices: &pb::ChosenOp,
-) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapBlocks, choices: &pb::ChosenOp) -> Answer {
     let (eden, mut row) = context.eden(op.eden, op.cookie)?;
     let (Some(replacement), Some(pending)) = (row.replacement.take(), row.pending.take()) else {
         return Err(ShardError::BadSpan.with(format_args!("{eden} holds no copies of blocks")).into());

@@ -1,7 +1,7 @@
 //! SwapContents: the spans of an eden file take the place of a published file's, whose contents are the same. What the file
 //! had becomes the eden file's, which has no writer any more: its blocks and loans are garbage. A file with pieces becomes plain.
 
-use eggs_machine::{Row, Table, TableError};
+use eggs_machine::{Row, TableError};
 use eggs_proto::limits::{LENDERS_MAX, LEVEL_LOANS, SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
@@ -12,11 +12,7 @@ use crate::pieces;
 use crate::read::file_row;
 use crate::schema::{self, Key, ShardTable};
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: &pb::SwapContents,
-    choices: &pb::ChosenOp,
-) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapContents, choices: &pb::ChosenOp) -> Answer {
     let file = context.local(op.file)?;
     // To replicas of 0.1.0 a pipe is a file, too (SH-21).
     if file.kind() != Some(InodeType::File) {
@@ -64,11 +60,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
 }
 
 /// The rows of a file's spans, when they and `more` are not too many to move at once.
-fn spans<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
-    file: InodeId,
-    more: usize,
-) -> Result<Vec<Row>, Stop> {
+fn spans(context: &Context<'_, '_>, file: InodeId, more: usize) -> Result<Vec<Row>, Stop> {
     let limit = if context.meta().level < LEVEL_LOANS { SWAP_SPANS_BEFORE_LOANS } else { SWAP_SPANS_MAX };
     let rows = context.tx.first_rows(schema::SPAN, file.0, limit + 1)?;
     if rows.len() + more > limit {
@@ -79,8 +71,8 @@ fn spans<T: Table + ?Sized>(
 }
 
 /// Each file gets the other's spans.
-fn exchange<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn exchange(
+    context: &mut Context<'_, '_>,
     one: InodeId,
     ones: &[Row],
     other: InodeId,
@@ -96,11 +88,7 @@ fn exchange<T: Table + ?Sized>(
 }
 
 /// Puts the spans under another file; their blocks.
-fn put<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    file: InodeId,
-    rows: &[Row],
-) -> Result<Vec<pb::Block>, TableError> {
+fn put(context: &mut Context<'_, '_>, file: InodeId, rows: &[Row]) -> Result<Vec<pb::Block>, TableError> {
     let mut blocks = Vec::new();
     for (key, value) in rows {
         let Some(Key::Span(_, last)) = Key::parse(key) else {

@@ -1,7 +1,7 @@
 //! SwapSpan: a span on disks gets a copy in a bucket, a span that is in both loses one of them, or a span in a bucket returns to the disks.
 //! What it loses becomes the garbage of an eden file. It never loses its last set of blocks, and gets blocks only with their proofs (TI-1).
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::swap_span::Change;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
@@ -10,11 +10,7 @@ use crate::context::{Answer, Context, Stop, done};
 use crate::eden::garbage;
 use crate::{block_index, read, schema};
 
-pub(crate) fn apply<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    op: &pb::SwapSpan,
-    choices: &pb::ChosenOp,
-) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapSpan, choices: &pb::ChosenOp) -> Answer {
     let file = context.local(op.file)?;
     read::file_row(&*context.tx, file)?;
     let changed = || ShardError::Changed.with(format_args!("span at {} of {file}", op.offset));
@@ -63,8 +59,8 @@ pub(crate) fn apply<T: Table + ?Sized>(
 }
 
 /// Takes its only span from an eden file. `what` names the spans that `fits` accepts.
-fn proven_span<T: Table + ?Sized>(
-    context: &Context<'_, '_, T>,
+fn proven_span(
+    context: &Context<'_, '_>,
     add: &pb::AddCopy,
     choices: &pb::ChosenOp,
     fits: fn(&pb::Span) -> bool,
@@ -78,8 +74,8 @@ fn proven_span<T: Table + ?Sized>(
     }
 }
 
-fn replace<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn replace(
+    context: &mut Context<'_, '_>,
     file: InodeId,
     old: &pb::Span,
     new: &pb::Span,
@@ -89,7 +85,7 @@ fn replace<T: Table + ?Sized>(
     context.put(schema::span_key(file, new.offset + u64::from(new.size).saturating_sub(1)), new)
 }
 
-fn discard<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, blocks: &[pb::Block]) -> Result<(), Stop> {
+fn discard(context: &mut Context<'_, '_>, blocks: &[pb::Block]) -> Result<(), Stop> {
     let eden = context.new_inode(InodeType::File)?;
     let garbage = blocks.iter().map(garbage).collect();
     let row = pb::EdenRow {

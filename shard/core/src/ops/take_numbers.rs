@@ -1,7 +1,6 @@
 //! TakeNumbers: numbers that nobody else gets, for files that a program handles before the cluster knows them. One shard gives
 //! them all.
 
-use eggs_machine::Table;
 use eggs_proto::limits::{NUMBER_END, NUMBERS_TAKEN};
 use eggs_proto::{ServiceError, ShardError, ShardId, pb};
 
@@ -10,7 +9,7 @@ use crate::context::{Answer, Context};
 /// The shard that gives them.
 pub(crate) const GIVES_NUMBERS: ShardId = ShardId(0);
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, _: &pb::TakeNumbers) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, _: &pb::TakeNumbers) -> Answer {
     if context.shard != GIVES_NUMBERS {
         return Err(ShardError::Malformed.with("shard 0 alone gives numbers").into());
     }

@@ -4,7 +4,7 @@
 //! The target's inode may be of any shard: what an edge owns exists (SH-16), for whoever purges it takes the edge first.
 //! UndeleteEdge, a step, does the same to a directory, which the transaction has revived.
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, local_directory};
@@ -13,7 +13,7 @@ use crate::edges::quoted;
 use crate::ops::link_edge;
 use crate::versions;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Undelete) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Undelete) -> Answer {
     if InodeId(op.target).is_directory() {
         return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
     }
@@ -23,14 +23,14 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     undelete(context, death, op.target, new_name, TransactionId(0))
 }
 
-pub(crate) fn step<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::UndeleteEdge) -> Answer {
+pub(crate) fn step(context: &mut Context<'_, '_>, op: &pb::UndeleteEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
     undelete(context, death, op.target, &op.new_name, TransactionId(op.transaction))
 }
 
-fn undelete<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+fn undelete(
+    context: &mut Context<'_, '_>,
     death: Death<'_>,
     target: u64,
     new_name: &[u8],
@@ -52,8 +52,8 @@ fn undelete<T: Table + ?Sized>(
 }
 
 /// Gives the target of `dead` a free name in the same directory. The caller writes the directory's row.
-pub(crate) fn revive<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
+pub(crate) fn revive(
+    context: &mut Context<'_, '_>,
     death: Death<'_>,
     dead: &pb::DeadEdgeRow,
     new_name: &[u8],

@@ -1,6 +1,5 @@
 //! Unlink: a file or symlink moves to the dead map.
 
-use eggs_machine::Table;
 use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
@@ -8,7 +7,7 @@ use crate::context::{Answer, Context, done, linked};
 use crate::edges::quoted;
 use crate::publish::expect;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Unlink) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Unlink) -> Answer {
     // Writers keep unfinished contents under other names of an anchor.
     let (directory, row) = match op.name == ANCHORED {
         true => context.directory(op.directory)?,

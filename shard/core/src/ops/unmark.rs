@@ -1,13 +1,13 @@
 //! Unmark: the janitor will not restripe these files, or has checked them for an area ([`crate::unchecked`]).
 
-use eggs_machine::{Table, TableError};
+use eggs_machine::TableError;
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Unmark) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Unmark) -> Answer {
     if op.files.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} files at once", op.files.len())).into());
     }
@@ -21,11 +21,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 }
 
 /// Lets an area open the contents of a file.
-pub(crate) fn open<T: Table + ?Sized>(
-    context: &mut Context<'_, '_, T>,
-    file: InodeId,
-    area: u64,
-) -> Result<(), TableError> {
+pub(crate) fn open(context: &mut Context<'_, '_>, file: InodeId, area: u64) -> Result<(), TableError> {
     let key = schema::file_key(file);
     let row: Option<pb::FileRow> = schema::get(&*context.tx, &key)?;
     let Some(mut row) = row.filter(|row| row.unchecked_areas.contains(&area)) else { return Ok(()) };

@@ -1,13 +1,12 @@
 //! Visited: the collector has looked at the dead entries of a directory, and says when it looks again. Or it has seen that
 //! former parents of the directory keep nothing any more, so that they can be forgotten.
 
-use eggs_machine::Table;
 use eggs_proto::{Time, pb};
 
 use crate::context::{Answer, Context, done, local_directory};
 use crate::schema::{self, ShardTable};
 
-pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Visited) -> Answer {
+pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Visited) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let key = schema::directory_key(directory);
     // One that was purged needs no visits.

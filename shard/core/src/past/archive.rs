@@ -19,7 +19,7 @@ use crate::schema::{self, Key, ShardTable};
 /// A row that a snapshot has is looked at again after this many graces: about once a day.
 const GRACES_BETWEEN_VISITS: u64 = 24;
 
-impl<T: Table + ?Sized> Context<'_, '_, T> {
+impl Context<'_, '_> {
     /// Archives the attributes that an inode had until `change`.
     pub(super) fn archive_attributes(
         &mut self,
@@ -83,24 +83,20 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 }
 
 /// The first `limit` visits that are planned for `until` or earlier.
-pub(crate) fn due<T: Table + ?Sized>(view: &T, until: Time, limit: usize) -> Result<Vec<Row>, TableError> {
+pub(crate) fn due(view: &dyn Table, until: Time, limit: usize) -> Result<Vec<Row>, TableError> {
     let end = prefix_end(&schema::id_key(schema::ARCHIVE_VISIT, until.0));
     view.page(&[schema::ARCHIVE_VISIT], &end, limit)
 }
 
 /// The archived row that an inode had at an instant, or the next one if that was collected.
-pub(super) fn first_after<T: Table + ?Sized>(
-    view: &T,
-    inode: InodeId,
-    at: Time,
-) -> Result<Option<Row>, TableError> {
+pub(super) fn first_after(view: &dyn Table, inode: InodeId, at: Time) -> Result<Option<Row>, TableError> {
     let end = prefix_end(&schema::id_key(schema::ARCHIVED, inode.0));
     Ok(view.page(&schema::archived_key(inode, at.next()), &end, 1)?.pop())
 }
 
 /// The extended attributes of an archived row. `None`: they stayed the same until the first A row.
-pub(super) fn xattrs<T: Table + ?Sized>(
-    view: &T,
+pub(super) fn xattrs(
+    view: &dyn Table,
     inode: InodeId,
     until: Time,
 ) -> Result<Option<Vec<pb::ExtendedAttribute>>, TableError> {

@@ -52,9 +52,9 @@ struct Found {
     published: Option<Amount>,
 }
 
-pub(super) struct Survey<'a, T: ?Sized> {
+pub(super) struct Survey<'a> {
     shard: ShardId,
-    view: &'a T,
+    view: &'a dyn Table,
     above: Above<'a>,
     purse: &'a Purse,
     grants: Option<&'a [pb::Grant]>,
@@ -129,9 +129,9 @@ fn changed_names(op: &Op) -> Vec<(u64, &Bytes)> {
     }
 }
 
-impl<'a, T: Table + ?Sized> Survey<'a, T> {
+impl<'a> Survey<'a> {
     pub fn new(
-        (shard, view): (ShardId, &'a T),
+        (shard, view): (ShardId, &'a dyn Table),
         above: Above<'a>,
         purse: &'a Purse,
         grants: Option<&'a [pb::Grant]>,

@@ -19,7 +19,7 @@ use crate::schema::{self, Key, ShardTable};
 /// Dead entries among which a listing of the past looks for former names: a few milliseconds. A walk finds any.
 const DEAD_ROWS_MAX: usize = 1 << 13;
 
-impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, T, V> {
+impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
     pub(super) fn has_ways(&self) -> bool {
         !self.rights.reach.ways.is_empty()
     }

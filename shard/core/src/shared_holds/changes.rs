@@ -56,11 +56,7 @@ enum Subject<'a> {
 ///
 /// # Errors
 /// The state cannot be read.
-pub fn of<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    command: &mut pb::ShardCommand,
-) -> Result<Changes, TableError> {
+pub fn of(shard: ShardId, view: &dyn Table, command: &mut pb::ShardCommand) -> Result<Changes, TableError> {
     let mut search = Search { shard, view, changes: Changes::default(), made: BTreeSet::new() };
     let mut found = Vec::new();
     let mut refusals = Vec::new();
@@ -84,11 +80,7 @@ pub fn of<T: Table + ?Sized>(
     Ok(search.changes)
 }
 
-fn names_foreign<T: Table + ?Sized>(
-    view: &T,
-    rights: Rights<'_>,
-    subjects: &[Subject<'_>],
-) -> Result<bool, TableError> {
+fn names_foreign(view: &dyn Table, rights: Rights<'_>, subjects: &[Subject<'_>]) -> Result<bool, TableError> {
     for &subject in subjects {
         let id = match subject {
             Subject::Directory(id)
@@ -231,15 +223,15 @@ fn is_living(entry: Option<&pb::VersionEntry>) -> bool {
     entry.is_some_and(|entry| entry.died_at == 0)
 }
 
-struct Search<'a, T: ?Sized> {
+struct Search<'a> {
     shard: ShardId,
-    view: &'a T,
+    view: &'a dyn Table,
     changes: Changes,
     /// The reserved inodes that the operations so far make. Their homes are among the directories already.
     made: BTreeSet<u64>,
 }
 
-impl<T: Table + ?Sized> Search<'_, T> {
+impl Search<'_> {
     fn add(&mut self, subject: Subject<'_>) -> Result<(), TableError> {
         let target = match subject {
             Subject::Directory(id) => local_directory(self.shard, id).ok().map(|directory| directory.0),

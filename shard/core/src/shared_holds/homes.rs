@@ -27,7 +27,7 @@ pub struct Homes {
 impl Homes {
     /// # Errors
     /// The state cannot be read.
-    pub fn add<T: Table + ?Sized>(&self, view: &T, reply: &mut Reply) -> Result<(), TableError> {
+    pub fn add(&self, view: &dyn Table, reply: &mut Reply) -> Result<(), TableError> {
         let own = |attributes: &&mut pb::Attributes| InodeId(attributes.inode).shard() == self.shard;
         let mut all = attributes_in(reply).into_iter().filter(own);
         all.try_for_each(|attributes| set(view, attributes, |file| self.changing.contains(&file)))
@@ -35,8 +35,8 @@ impl Homes {
 }
 
 /// Sets `attributes.home`, unless they are of a file with hard links that `may_change`.
-pub(super) fn set<T: Table + ?Sized>(
-    view: &T,
+pub(super) fn set(
+    view: &dyn Table,
     attributes: &mut pb::Attributes,
     may_change: impl Fn(InodeId) -> bool,
 ) -> Result<(), TableError> {
@@ -51,7 +51,7 @@ pub(super) fn set<T: Table + ?Sized>(
 ///
 /// # Errors
 /// The state cannot be read.
-pub fn home<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<Option<InodeId>, TableError> {
+pub fn home(view: &dyn Table, inode: InodeId) -> Result<Option<InodeId>, TableError> {
     if inode.is_directory() {
         return Ok(Some(inode).filter(|directory| !directory.is_anchor()));
     }
@@ -63,10 +63,7 @@ pub fn home<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<Option<InodeI
     Ok(only.filter(|only| only.link == inode).map(|only| only.home))
 }
 
-pub(super) fn file_row<T: Table + ?Sized>(
-    view: &T,
-    file: InodeId,
-) -> Result<Option<pb::FileRow>, TableError> {
+pub(super) fn file_row(view: &dyn Table, file: InodeId) -> Result<Option<pb::FileRow>, TableError> {
     schema::get(view, &schema::file_key(file))
 }
 
@@ -83,10 +80,7 @@ pub(super) struct OnlyName {
 }
 
 /// `None` also if the name is on another shard, or was moved and the janitor has not told the link yet.
-pub(super) fn only_name<T: Table + ?Sized>(
-    view: &T,
-    anchor: InodeId,
-) -> Result<Option<OnlyName>, TableError> {
+pub(super) fn only_name(view: &dyn Table, anchor: InodeId) -> Result<Option<OnlyName>, TableError> {
     let of_anchor: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(anchor))?;
     if of_anchor.is_none_or(|row| row.named_links != 1) {
         return Ok(None);

@@ -1,7 +1,7 @@
 //! Reads the totals that [`crate::tally`] keeps.
 
 use eggs_machine::table::{after, prefix_end, scan};
-use eggs_machine::{Table, TableError, group};
+use eggs_machine::{ByRef, Table, TableError, group};
 use eggs_proto::limits::{LEVEL_TOTALS, PAGE_ENTRIES_MAX};
 use eggs_proto::pb::{Totals, TotalsReport};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
@@ -18,6 +18,7 @@ const ROWS: usize = 1024;
 /// # Errors
 /// The state cannot be read.
 pub fn report<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<Option<TotalsReport>, TableError> {
+    let view: &dyn Table = &ByRef(view);
     if inode.is_directory() {
         let row = schema::get(view, &schema::directory_key(inode))?;
         return Ok(row.map(|row| of_directory(inode, &row, &tally::of(&row))));
@@ -52,7 +53,7 @@ pub(crate) fn of_directory(inode: InodeId, row: &pb::DirectoryRow, tally: &pb::T
 }
 
 /// Every link has the size of the present version. What the anchor keeps of the past counts once, with its first link.
-fn of_link<T: Table + ?Sized>(view: &T, link: InodeId, anchor: InodeId) -> Result<Totals, TableError> {
+fn of_link(view: &dyn Table, link: InodeId, anchor: InodeId) -> Result<Totals, TableError> {
     let size = read::attributes(view, link, Time::ZERO)?.map_or(0, |version| version.size);
     let living = Totals::of(link, size);
     let first = view.first_rows(schema::CHILD, anchor.0, 1)?;
@@ -65,11 +66,7 @@ fn of_link<T: Table + ?Sized>(view: &T, link: InodeId, anchor: InodeId) -> Resul
     Ok(Totals { past_files, past_bytes, pinned_bytes, deleted_at, ..living })
 }
 
-pub(crate) fn get<T: Table + ?Sized>(
-    shard: ShardId,
-    view: &T,
-    op: &pb::GetTotals,
-) -> Result<pb::GetTotalsReply, Stop> {
+pub(crate) fn get(shard: ShardId, view: &dyn Table, op: &pb::GetTotals) -> Result<pb::GetTotalsReply, Stop> {
     if op.inodes.len() > PAGE_ENTRIES_MAX as usize {
         return Err(ShardError::Malformed.with(format_args!("{} inodes", op.inodes.len())).into());
     }
@@ -80,9 +77,9 @@ pub(crate) fn get<T: Table + ?Sized>(
     Ok(reply)
 }
 
-pub(crate) fn list_children<T: Table + ?Sized>(
+pub(crate) fn list_children(
     shard: ShardId,
-    view: &T,
+    view: &dyn Table,
     op: &pb::ListChildren,
 ) -> Result<pb::ListChildrenReply, Stop> {
     let directory = local_directory(shard, op.directory)?;
@@ -129,7 +126,7 @@ pub fn list_unpropagated<'a, T: Table + ?Sized + 'a>(
         }
         let cursor = if index == 0 { &op.cursor[..] } else { &[] };
         if cursor.is_empty() && shard == InodeId::ROOT.shard() {
-            reply.untold.extend(uncounted_root(view)?);
+            reply.untold.extend(uncounted_root(&ByRef(view))?);
         }
         let rows =
             view.page(&after(cursor).max(vec![schema::UNPROPAGATED]), &[schema::UNPROPAGATED + 1], ROWS)?;
@@ -156,7 +153,7 @@ pub fn list_unpropagated<'a, T: Table + ?Sized + 'a>(
 }
 
 /// Counting begins at the root, which is older than every level.
-fn uncounted_root<T: Table + ?Sized>(view: &T) -> Result<Option<TotalsReport>, TableError> {
+fn uncounted_root(view: &dyn Table) -> Result<Option<TotalsReport>, TableError> {
     let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(InodeId::ROOT))?;
     let is_due = read_meta(view)?.level >= LEVEL_TOTALS && row.is_some_and(|row| row.tally.is_none());
     if is_due { report(view, InodeId::ROOT) } else { Ok(None) }

@@ -53,9 +53,9 @@ pub(crate) fn shown(report: &pb::BackupReport, silent: Duration) -> pb::BackupRe
 
 impl Health {
     /// Takes in a heartbeat of the chosen janitor.
-    pub(crate) fn note_backups<T: Table + ?Sized>(
+    pub(crate) fn note_backups(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         op: &pb::RegisterJanitor,
         now: Time,
     ) -> Result<(), TableError> {
@@ -73,9 +73,9 @@ impl Health {
 
     /// Tells each janitor once of new settings, and the chosen one of the backups that others want. The answer to a heartbeat comes
     /// sooner than the next map.
-    pub(crate) fn announce_backups<T: Table + ?Sized>(
+    pub(crate) fn announce_backups(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         boot: u64,
         mut step: Step,
     ) -> Result<Step, Stop> {
@@ -97,9 +97,9 @@ impl Health {
     }
 
     /// Adds the settings to a map, and completes the janitor's report in it.
-    pub(crate) fn add_backups<T: Table + ?Sized>(
+    pub(crate) fn add_backups(
         &self,
-        view: &T,
+        view: &dyn Table,
         map: &mut pb::ClusterMapReply,
     ) -> Result<(), TableError> {
         if map.level < LEVEL_NEEDS {

@@ -64,10 +64,7 @@ fn keep_of(kind: RowKind) -> Option<Keep> {
 ///
 /// # Errors
 /// If the table fails, or has a row of an unknown kind.
-pub fn read_rows<T: Table + ?Sized>(
-    table: &T,
-    op: &pb::ReadRegistry,
-) -> Result<pb::RegistryRows, TableError> {
+pub fn read_rows(table: &dyn Table, op: &pb::ReadRegistry) -> Result<pb::RegistryRows, TableError> {
     let kinds = kept_kinds(table)?;
     let addresses = BTreeSet::from_iter(schema::stores(table)?.into_iter().map(|(_, row)| row.address));
     let mut reply = pb::RegistryRows {
@@ -101,7 +98,7 @@ pub fn read_rows<T: Table + ?Sized>(
 }
 
 /// The kinds of the table's rows that go into a backup, in key order. Sessions and the clock are left out.
-fn kept_kinds<T: Table + ?Sized>(table: &T) -> Result<Vec<(RowKind, Keep)>, TableError> {
+fn kept_kinds(table: &dyn Table) -> Result<Vec<(RowKind, Keep)>, TableError> {
     let mut kinds = Vec::new();
     let mut from = prefix_end(&[RESERVED]);
     while let Some((key, _)) = table.page(&from, &[], 1)?.pop() {
@@ -112,7 +109,7 @@ fn kept_kinds<T: Table + ?Sized>(table: &T) -> Result<Vec<(RowKind, Keep)>, Tabl
     Ok(kinds)
 }
 
-fn digest<T: Table + ?Sized>(table: &T, kinds: &[(RowKind, Keep)]) -> Result<Bytes, TableError> {
+fn digest(table: &dyn Table, kinds: &[(RowKind, Keep)]) -> Result<Bytes, TableError> {
     let mut hasher = blake3::Hasher::new();
     for &(kind, keep) in kinds {
         let is_audit = matches!(kind, RowKind::Audit | RowKind::AuditOfGrants);

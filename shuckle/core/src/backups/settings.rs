@@ -18,7 +18,7 @@ use crate::machine::{Stop, conflict};
 use crate::{level, schema};
 
 /// Checks a request before it is logged.
-pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeBackups) -> Result<Step, Stop> {
+pub(crate) fn request(view: &dyn Table, op: &pb::ChangeBackups) -> Result<Step, Stop> {
     let mut op = op.clone();
     check(view, &op)?;
     if let Some(Change::EndDrill(drill)) = &mut op.change {
@@ -27,7 +27,7 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeBackups) -> Re
     Ok(log(Command::ChangeBackups(op)))
 }
 
-fn check<T: Table + ?Sized>(view: &T, op: &pb::ChangeBackups) -> Result<(), Stop> {
+fn check(view: &dyn Table, op: &pb::ChangeBackups) -> Result<(), Stop> {
     level::reached(view, LEVEL_NEEDS, "backups are")?;
     let words = |time: Duration| duration(time.as_secs());
     let message = match &op.change {
@@ -46,11 +46,7 @@ fn check<T: Table + ?Sized>(view: &T, op: &pb::ChangeBackups) -> Result<(), Stop
 }
 
 /// Answers the new settings.
-pub(crate) fn change<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    now: Time,
-    op: pb::ChangeBackups,
-) -> Result<Reply, Stop> {
+pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeBackups) -> Result<Reply, Stop> {
     check(tx, &op)?;
     let mut settings = schema::backup_settings(tx)?;
     match op.change {
@@ -74,8 +70,8 @@ pub(crate) fn change<T: Table + ?Sized>(
 }
 
 /// Adding the same bucket again changes only the time for which it keeps backups.
-fn added<T: Table + ?Sized>(
-    view: &T,
+fn added(
+    view: &dyn Table,
     known: Option<pb::BackupBucket>,
     new: pb::BackupBucket,
     now: Time,
@@ -99,10 +95,7 @@ fn added<T: Table + ?Sized>(
 }
 
 /// Whether the request would make the bucket forget backups.
-pub(crate) fn gives_up_backups<T: Table + ?Sized>(
-    view: &T,
-    op: &pb::ChangeBackups,
-) -> Result<bool, TableError> {
+pub(crate) fn gives_up_backups(view: &dyn Table, op: &pb::ChangeBackups) -> Result<bool, TableError> {
     let known = schema::backup_settings(view)?.bucket;
     Ok(match &op.change {
         Some(Change::AddBucket(new)) => known.is_some_and(|known| new.keep_ns < known.keep_ns),
@@ -111,7 +104,7 @@ pub(crate) fn gives_up_backups<T: Table + ?Sized>(
 }
 
 /// Refuses to drain or remove the bucket that is a place. So it cannot be forgotten either (RG-20).
-pub(crate) fn check_flags<T: Table + ?Sized>(view: &T, op: &pb::SetFlags) -> Result<(), Stop> {
+pub(crate) fn check_flags(view: &dyn Table, op: &pb::SetFlags) -> Result<(), Stop> {
     let bucket = schema::backup_settings(view)?.bucket.map(|bucket| bucket.block_service);
     match bucket.filter(|id| op.set & flags::DECOMMISSIONED != 0 && op.block_services.contains(id)) {
         Some(id) => {
@@ -123,7 +116,7 @@ pub(crate) fn check_flags<T: Table + ?Sized>(view: &T, op: &pb::SetFlags) -> Res
 }
 
 /// Notes that an admin has looked at a restored cluster.
-pub(crate) fn end_review<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<(), TableError> {
+pub(crate) fn end_review(tx: &mut Tx<'_>) -> Result<(), TableError> {
     let mut settings = schema::backup_settings(tx)?;
     if settings.unreviewed.take().is_some() {
         tx.put(schema::BACKUPS, settings.encode_to_vec())?;

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use eggs_machine::{Table, TableError, Tx};
+use eggs_machine::{ByRef, Table, TableError, Tx};
 use eggs_proto::limits::{HISTORY_PAGE_MAX, LEVEL_HISTORY, LEVEL_NEEDS, MOUNT_TEXT_BYTES_MAX};
 use eggs_proto::names::mount_text;
 use eggs_proto::{BlockServiceId, RegistryError, ServiceError, Time, address, flags, pb};
@@ -38,6 +38,7 @@ pub fn audited<T: Table + ?Sized>(
     command: pb::RegistryCommand,
     entry: Option<pb::AuditEntry>,
 ) -> Result<pb::RegistryCommand, TableError> {
+    let view: &dyn Table = &ByRef(view);
     let Some(entry) = entry else { return Ok(command) };
     let since = if entry.is_by_grant { LEVEL_NEEDS } else { LEVEL_HISTORY };
     if schema::meta(view)?.is_none_or(|meta| meta.level < since) {
@@ -64,7 +65,7 @@ pub fn audited<T: Table + ?Sized>(
     Ok(pb::RegistryCommand { audit: Some(pb::AuditEntry { user, object, ..entry }), ..command })
 }
 
-fn disks<T: Table + ?Sized>(view: &T, ids: &[u64]) -> Result<String, TableError> {
+fn disks(view: &dyn Table, ids: &[u64]) -> Result<String, TableError> {
     let mut names = Vec::new();
     for id in ids.iter().take(NAMED_MAX).copied().map(BlockServiceId) {
         let row = schema::block_service(view, id)?.unwrap_or_default();
@@ -76,7 +77,7 @@ fn disks<T: Table + ?Sized>(view: &T, ids: &[u64]) -> Result<String, TableError>
 }
 
 /// Checks a client's own entry.
-pub(crate) fn note<T: Table + ?Sized>(view: &T, op: &pb::NoteChange) -> Result<Step, Stop> {
+pub(crate) fn note(view: &dyn Table, op: &pb::NoteChange) -> Result<Step, Stop> {
     level::reached(view, LEVEL_HISTORY, "the audit log is")?;
     let is_word = op.operation.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
     if !is_word || !(1..=OPERATION_BYTES_MAX).contains(&op.operation.len()) {
@@ -89,11 +90,7 @@ pub(crate) fn note<T: Table + ?Sized>(view: &T, op: &pb::NoteChange) -> Result<S
 }
 
 /// Stores the entry of a command that has succeeded.
-pub(crate) fn store<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    time: Time,
-    entry: pb::AuditEntry,
-) -> Result<(), TableError> {
+pub(crate) fn store(tx: &mut Tx<'_>, time: Time, entry: pb::AuditEntry) -> Result<(), TableError> {
     let [ring, other] = if entry.is_by_grant { [&OF_GRANTS, &ENTRIES] } else { [&ENTRIES, &OF_GRANTS] };
     if let Some((number, last)) = purge_to_extend(&*tx, ring, &entry, time)? {
         let object = common_path(&last.object, &entry.object);
@@ -105,8 +102,8 @@ pub(crate) fn store<T: Table + ?Sized>(
 }
 
 /// The entry into which this one is merged, with its number in the ring.
-fn purge_to_extend<T: Table + ?Sized>(
-    view: &T,
+fn purge_to_extend(
+    view: &dyn Table,
     ring: &Ring,
     entry: &pb::AuditEntry,
     time: Time,
@@ -114,7 +111,7 @@ fn purge_to_extend<T: Table + ?Sized>(
     if entry.purged == 0 {
         return Ok(None);
     }
-    let (rows, _) = ring.page::<_, pb::AuditEntry>(view, 0, MERGED_WITHIN)?;
+    let (rows, _) = ring.page::<pb::AuditEntry>(view, 0, MERGED_WITHIN)?;
     let numbered = (1..=ring.newest(view)?).rev().zip(rows);
     let recent = numbered.filter(|(_, row)| time.since(Time(row.at)) < PURGE_BURST);
     let purges = Vec::from_iter(recent.filter(|(_, row)| row.purged > 0 && row.user == entry.user));
@@ -134,13 +131,13 @@ fn common_path(one: &str, other: &str) -> String {
     if path.is_empty() { "/".to_owned() } else { path }
 }
 
-pub(crate) fn list<T: Table + ?Sized>(view: &T, op: pb::ListAudit) -> Result<pb::AuditEntries, TableError> {
+pub(crate) fn list(view: &dyn Table, op: pb::ListAudit) -> Result<pb::AuditEntries, TableError> {
     let limit = op.limit.clamp(1, HISTORY_PAGE_MAX);
     let mut entries = Vec::new();
     let mut has_more = false;
     for ring in [&ENTRIES, &OF_GRANTS] {
         let before = if op.before == 0 { 0 } else { first_number_from(view, ring, op.before)? };
-        let (page, next) = ring.page::<_, pb::AuditEntry>(view, before, limit)?;
+        let (page, next) = ring.page::<pb::AuditEntry>(view, before, limit)?;
         entries.extend(page);
         has_more |= next != 0;
     }
@@ -155,11 +152,11 @@ pub(crate) fn list<T: Table + ?Sized>(view: &T, op: pb::ListAudit) -> Result<pb:
 }
 
 /// The lowest number in a ring whose entry has this id or a higher one. If all ids are lower, the next free number.
-fn first_number_from<T: Table + ?Sized>(view: &T, ring: &Ring, id: u64) -> Result<u64, TableError> {
+fn first_number_from(view: &dyn Table, ring: &Ring, id: u64) -> Result<u64, TableError> {
     let mut numbers = 1..ring.newest(view)? + 1;
     while !numbers.is_empty() {
         let middle = numbers.start.midpoint(numbers.end);
-        let (rows, _) = ring.page::<_, pb::AuditEntry>(view, middle + 1, 1)?;
+        let (rows, _) = ring.page::<pb::AuditEntry>(view, middle + 1, 1)?;
         match rows.first().is_some_and(|row| row.id >= id) {
             true => numbers.end = middle,
             false => numbers.start = middle + 1,
@@ -176,7 +173,7 @@ mod tests {
     use super::*;
 
     /// All entries, read in pages.
-    fn listed<T: Table + ?Sized>(view: &T, limit: u32) -> Vec<pb::AuditEntry> {
+    fn listed(view: &dyn Table, limit: u32) -> Vec<pb::AuditEntry> {
         let mut all = Vec::new();
         let mut before = 0;
         loop {
@@ -192,7 +189,7 @@ mod tests {
     #[test]
     fn users_with_grants_push_out_only_their_own_entries() {
         let table = MemoryTable::default();
-        let mut tx = Tx::new(&table, StateHash::default());
+        let mut tx: Tx<'_> = Tx::new(&table, StateHash::default());
         let last = OF_GRANTS.rows_max + 5;
         let of_admins = [1, last - 2];
         for id in 1..=last {
@@ -206,7 +203,7 @@ mod tests {
     #[test]
     fn a_long_purge_takes_few_entries_and_hides_no_other() {
         let table = MemoryTable::default();
-        let mut tx = Tx::new(&table, StateHash::default());
+        let mut tx: Tx<'_> = Tx::new(&table, StateHash::default());
         let mut purge = |user: &str, path: &str, time| {
             let entry =
                 pb::AuditEntry { user: user.into(), object: path.into(), purged: 1, ..Default::default() };

@@ -41,9 +41,9 @@ pub(crate) struct Watcher(BTreeMap<Key, Seen>);
 
 impl Watcher {
     /// The beginnings and ends that must be stored.
-    pub(super) fn look<T: Table + ?Sized>(
+    pub(super) fn look(
         &mut self,
-        view: &T,
+        view: &dyn Table,
         map: &pb::ClusterMapReply,
         now: Time,
         time: Time,
@@ -89,7 +89,7 @@ impl Watcher {
     }
 
     /// The stored problems, without those that were gone at the last look. The oldest comes first.
-    pub(crate) fn problems<T: Table + ?Sized>(&self, view: &T) -> Result<pb::ClusterEvents, TableError> {
+    pub(crate) fn problems(&self, view: &dyn Table) -> Result<pb::ClusterEvents, TableError> {
         let mut events = schema::problems(view)?;
         events.retain(|row| self.0.get(&problems::key(row)).is_none_or(|seen| seen.is_present));
         events.sort_by_key(|row| row.at);
@@ -97,16 +97,13 @@ impl Watcher {
     }
 }
 
-pub(crate) fn list<T: Table + ?Sized>(view: &T, op: pb::ListEvents) -> Result<pb::ClusterEvents, TableError> {
+pub(crate) fn list(view: &dyn Table, op: pb::ListEvents) -> Result<pb::ClusterEvents, TableError> {
     let (events, next) = EVENTS.page(view, op.before, op.limit)?;
     Ok(pb::ClusterEvents { events, next })
 }
 
 /// Begins or ends a problem. A second beginning or end changes nothing, because a leader may log one again before it is applied.
-pub(super) fn store<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
-    event: pb::ClusterEvent,
-) -> Result<(), TableError> {
+pub(super) fn store(tx: &mut Tx<'_>, event: pb::ClusterEvent) -> Result<(), TableError> {
     let key = schema::problem_key(&event);
     match (event.ended, tx.get(&key)?.is_some()) {
         (false, false) => tx.put(key, event.encode_to_vec())?,
@@ -117,8 +114,8 @@ pub(super) fn store<T: Table + ?Sized>(
 }
 
 /// Adds the event of a command that is being applied, if the cluster keeps a history. `host` may be empty.
-pub(crate) fn happened<T: Table + ?Sized>(
-    tx: &mut Tx<'_, T>,
+pub(crate) fn happened(
+    tx: &mut Tx<'_>,
     time: Time,
     kind: &str,
     host: &str,

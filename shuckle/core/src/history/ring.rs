@@ -26,24 +26,19 @@ impl Ring {
     }
 
     /// The id of the newest row, or 0.
-    pub(super) fn newest<T: Table + ?Sized>(&self, view: &T) -> Result<u64, TableError> {
+    pub(super) fn newest(&self, view: &dyn Table) -> Result<u64, TableError> {
         let newest = view.page(self.tag, &prefix_end(self.tag), 1)?;
         newest.first().map_or(Ok(0), |(key, _)| Ring::id(key))
     }
 
-    pub(super) fn replace<T: Table + ?Sized>(
-        &self,
-        tx: &mut Tx<'_, T>,
-        id: u64,
-        row: &impl Message,
-    ) -> Result<(), TableError> {
+    pub(super) fn replace(&self, tx: &mut Tx<'_>, id: u64, row: &impl Message) -> Result<(), TableError> {
         tx.put(self.key(id), row.encode_to_vec())
     }
 
     /// Adds the row that `row` makes of the next id, and drops the oldest one if the list is full.
-    pub(super) fn push<T: Table + ?Sized, R: Message>(
+    pub(super) fn push<R: Message>(
         &self,
-        tx: &mut Tx<'_, T>,
+        tx: &mut Tx<'_>,
         row: impl FnOnce(u64) -> R,
     ) -> Result<(), TableError> {
         let id = self.newest(&*tx)? + 1;
@@ -55,9 +50,9 @@ impl Ring {
     }
 
     /// The newest rows with ids below `before`, or of all if that is 0. Also returns `before` for the next page, or 0 on the last page.
-    pub(super) fn page<T: Table + ?Sized, R: Message>(
+    pub(super) fn page<R: Message>(
         &self,
-        view: &T,
+        view: &dyn Table,
         before: u64,
         limit: u32,
     ) -> Result<(Vec<R>, u64), TableError> {
@@ -80,12 +75,12 @@ mod tests {
     #[test]
     fn the_newest_rows_are_kept_and_paged() {
         let (ring, table) = (Ring { tag: b"X", rows_max: 4 }, MemoryTable::default());
-        let mut tx = Tx::new(&table, StateHash::default());
+        let mut tx: Tx<'_> = Tx::new(&table, StateHash::default());
         for _ in 0..7 {
             ring.push(&mut tx, |id| pb::AuditEntry { id, ..Default::default() }).unwrap();
         }
         let page = |before, limit| {
-            let (rows, next) = ring.page::<_, pb::AuditEntry>(&tx, before, limit).unwrap();
+            let (rows, next) = ring.page::<pb::AuditEntry>(&tx, before, limit).unwrap();
             (rows.iter().map(|row| row.id).collect::<Vec<_>>(), next)
         };
         assert_eq!(page(0, u32::MAX), (vec![7, 6, 5, 4], 0));

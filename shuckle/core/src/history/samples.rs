@@ -139,9 +139,9 @@ impl Recorder {
     }
 
     /// Answers the request.
-    pub(crate) fn read<T: Table + ?Sized>(
+    pub(crate) fn read(
         &self,
-        view: &T,
+        view: &dyn Table,
         op: pb::ReadSamples,
         now: Time,
     ) -> Result<pb::Samples, TableError> {
@@ -157,7 +157,7 @@ impl Recorder {
         Ok(pb::Samples { start, step_seconds: range.step_seconds, steps: range.steps, samples, forecast })
     }
 
-    fn month<T: Table + ?Sized>(&self, view: &T) -> Result<Vec<pb::Sample>, TableError> {
+    fn month(&self, view: &dyn Table) -> Result<Vec<pb::Sample>, TableError> {
         let mut samples = schema::samples(view)?;
         match (samples.last_mut(), &self.unstored) {
             (Some(last), Some(unstored)) if last.start == unstored.start => last.add(unstored),
@@ -168,7 +168,7 @@ impl Recorder {
 }
 
 /// Adds a part to the row of its step, and drops the rows that are out of the month.
-pub(super) fn store<T: Table + ?Sized>(tx: &mut Tx<'_, T>, part: &pb::Sample) -> Result<(), TableError> {
+pub(super) fn store(tx: &mut Tx<'_>, part: &pb::Sample) -> Result<(), TableError> {
     let start = MONTH.step_of(part.start);
     let mut row = schema::sample(tx, start)?.unwrap_or(pb::Sample { start, ..Default::default() });
     row.add(part);
