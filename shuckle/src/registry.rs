@@ -9,6 +9,7 @@
 
 mod known;
 mod snapshots;
+mod turns;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -23,7 +24,7 @@ use eggs_proto::access::{Caller, Needs, Role};
 use eggs_proto::limits::{PROTOCOL_VERSION, USER_NAME_BYTES_MAX};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{ClusterId, InodeId, Message, RegistryError, ServiceError, SessionId, Time, pb};
+use eggs_proto::{ClusterId, InodeId, Message, RegistryError, ServiceError, Time, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
     Admitted, Health, SharedMap, Step, WriteId, admit, audited, backups, bind_to_secret, limited,
@@ -33,6 +34,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::{Extensions, Request, Status};
 
+use self::turns::Turns;
 use crate::changes;
 use crate::directories::Directories;
 use crate::purges::Purges;
@@ -63,6 +65,8 @@ pub(crate) struct Inner {
     pub health: Arc<Mutex<Health>>,
     /// Wakes the planner.
     news: Notify,
+    /// For the writes that set the wanted replicas or leaders of groups.
+    placement: Turns,
     /// Wakes the search for ways.
     pub areas_changed: Notify,
     /// This store as part of the cluster, for requests to others.
@@ -91,6 +95,7 @@ impl Registry {
             started: stopwatch.now(),
             health,
             news: Notify::new(),
+            placement: Turns::new(store.handle().clone()),
             areas_changed: Notify::new(),
             joined: OnceLock::new(),
             credit: Default::default(),
@@ -412,7 +417,8 @@ impl Registry {
         entry: Option<pb::AuditEntry>,
         limited: Option<Caller>,
     ) -> Result<Answer, pb::Error> {
-        let WriteId { session, sequence } = self.in_log(write, &op).await?;
+        let write = self.in_log(write, &op).await?;
+        let sets_replicas = matches!(op, Op::SetReplicas(_));
         let changes_areas = matches!(op, Op::SetGrant(_) | Op::FinishArea(_) | Op::ChangeHandover(_));
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
         let prepare = move |view: &dyn Table, time: Time| {
@@ -430,7 +436,14 @@ impl Registry {
                 Step::Answer(answer) => Err(encode(answer)),
             }
         };
-        let written = self.inner.shell.consensus.write(GROUP, session, sequence, prepare);
+        let written = async {
+            match sets_replicas {
+                true => self.inner.placement.write(write, prepare).await,
+                false => {
+                    self.inner.shell.consensus.write(GROUP, write.session, write.sequence, prepare).await
+                }
+            }
+        };
         let applied = self.inner.shell.agreed(GROUP, written).await?;
         if matches!(applied, Applied::Reply(_)) {
             self.inner.news.notify_one();
@@ -506,7 +519,7 @@ impl Registry {
                 Err(error) => Err(encode(Answer::Error(storage(&error)))),
             }
         };
-        let written = self.inner.shell.consensus.write(GROUP, SessionId(0), 0, prepare);
+        let written = self.inner.placement.write(WriteId::NONE, prepare);
         let applied = self.inner.shell.agreed(GROUP, written).await?;
         let is_logged = matches!(applied, Applied::Reply(_));
         match decode(applied)? {
