@@ -6,6 +6,7 @@
 //! `mount_helper` is the program under the names that mount(8) and umount(8) call.
 
 mod args;
+mod build;
 mod cache;
 mod command_line;
 mod commands;

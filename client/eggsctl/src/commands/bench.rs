@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::args::JsonFlag;
+use crate::build;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::interrupt;
@@ -57,6 +58,9 @@ impl Bench {
             Location::Cluster(_) => Some(Trees::new(context.client_without_cache().await?)),
             Location::Local(_) => None,
         };
+        if let Some(notice) = build::NOTICE {
+            context.out.remark(format_args!("this build is {notice}"));
+        }
         let measuring = async {
             let first = match (&location, &trees) {
                 (Location::Cluster(path), Some(trees)) => trees.bench(path, &options).await?,

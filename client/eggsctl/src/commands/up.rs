@@ -21,6 +21,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 use tokio_util::sync::CancellationToken;
 
+use crate::build;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
@@ -425,13 +426,14 @@ fn ready(
     let hosts: String =
         hosts.iter().map(|(host, address)| format!("host       {host} at {address}\n  ")).collect();
     let s3 = s3.map(|url| format!("s3         {url}\n  ")).unwrap_or_default();
+    let build = build::NOTICE.map(|notice| format!("build      {notice}\n  ")).unwrap_or_default();
     format!(
         "ready in {seconds:.2} s\n  \
            dashboard  http://{}/\n  {s3}{hosts}\
            data       {}\n  {new}\
            log        {}\n  \
            stop       {stop}\n  \
-           {open}{commands}\
+           {build}{open}{commands}\
            try        {program} create-test-file /hello{shuckle} && {program} cat /hello{shuckle}",
         reachable(address),
         data.display(),
@@ -464,6 +466,8 @@ mod tests {
             State { is_new: false, is_open: true, is_background: true },
         );
         let program = program();
+        assert_eq!(text.contains("\n  build      for development"), cfg!(debug_assertions), "{text}");
+        let text = String::from_iter(text.split_inclusive('\n').filter(|line| !line.starts_with("  build ")));
         assert_eq!(
             text,
             format!(
