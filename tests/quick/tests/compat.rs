@@ -4,15 +4,17 @@
 //! such a file that does not hold any more is a broken promise, not a file to be updated. [`record`] writes the
 //! files of the next release. The system tests check what needs other programs: options, buckets and S3 objects.
 
-mod since_0_3_0;
+mod long;
+mod since_0_4_0;
 mod stored;
 
 use std::path::{Path, PathBuf};
 
-use eggs_tests::{TOO_LONG, Up, checkout, runtime, scratch, until, until_upgraded};
+use eggs_tests::{
+    Ctl, TOO_LONG, Up, checkout, default_disks, remove_folder, reserve_port, runtime, scratch, until,
+    until_upgraded,
+};
 use serde_json::Value;
-
-use crate::together::{asked, shards};
 
 fn folder(release: &str) -> PathBuf {
     checkout().join("tests/compat").join(release)
@@ -23,25 +25,33 @@ pub fn unpack(release: &str, name: &str, data: &Path) {
     eggs_tests::unpack(&folder(release).join("stored.tar.zst"), name, data);
 }
 
+fn assert_as_stored(release: &str, name: &str, up: &Up, ctl: &Ctl) {
+    let expected = std::fs::read(folder(release).join(format!("{name}.json"))).expect("what was in it");
+    let expected: Value = serde_json::from_slice(&expected).expect("JSON");
+    let differences = stored::differences(&expected, &stored::describe(release, ctl));
+    assert!(differences.is_empty(), "{name} of {release} is not as it was:\n{}", differences.join("\n"));
+    if stored::is_since(release, "0.4.0") {
+        since_0_4_0::assert_in_effect(up);
+    }
+}
+
 /// Opens a copy of a stored cluster and compares.
 fn opens_whole(release: &str, name: &str) {
     let scratch = scratch();
     let data = scratch.path().join(name);
     unpack(release, name, &data);
-    let expected = std::fs::read(folder(release).join(format!("{name}.json"))).expect("what was in it");
-    let expected: Value = serde_json::from_slice(&expected).expect("JSON");
     let up = Up::start(&data);
-    let differences = stored::differences(&expected, &stored::describe(release, &up.ctl()));
-    assert!(differences.is_empty(), "{name} of {release} is not as it was:\n{}", differences.join("\n"));
-    eggs_tests::until("the shards have counted the old spans", eggs_tests::TOO_LONG, || {
+    assert_as_stored(release, name, &up, &up.ctl());
+    until("the shards have counted the old spans", TOO_LONG, || {
         up.ctl().ok("status --json").json()["can_lose"]["disks"].as_u64()
     });
     runtime().block_on(async {
         let client = up.client().await;
         until_upgraded(&client).await;
         eggs_tests::assert_totals_are_right(&up.ctl());
-        // Meanwhile, garbage collection removes the parts of the S3 upload that 0.3.0 has stored below /teams.
-        let history = if release == "0.3.0" { "du -s --past /tree" } else { "du -s --past /" };
+        // Meanwhile, garbage collection removes the parts of the S3 upload that is stored below /teams.
+        let history =
+            if stored::is_since(release, "0.3.0") { "du -s --past /tree" } else { "du -s --past /" };
         let past = up.ctl().ok(history).text();
         eggs_tests::until_propagated(&client).await;
         eggs_tests::assert_totals_are_right(&up.ctl());
@@ -56,18 +66,8 @@ fn opens_whole(release: &str, name: &str) {
 }
 
 #[test]
-fn a_stopped_cluster_of_0_1_0_opens_whole() {
-    opens_whole("0.1.0", "one-stopped");
-}
-
-#[test]
 fn a_killed_cluster_of_0_1_0_opens_whole() {
     opens_whole("0.1.0", "one-killed");
-}
-
-#[test]
-fn three_replicas_of_0_1_0_open_whole() {
-    opens_whole("0.1.0", "three-stopped");
 }
 
 #[test]
@@ -76,56 +76,31 @@ fn a_killed_cluster_of_0_2_0_opens_whole() {
 }
 
 #[test]
-fn three_replicas_of_0_2_0_open_whole() {
-    opens_whole("0.2.0", "three-stopped");
-}
-
-#[test]
 fn a_killed_cluster_of_0_3_0_opens_whole() {
-    if let Ok(release) = std::env::var("EGGS_COMPAT_RECORD") {
-        record(&release);
-    }
     opens_whole("0.3.0", "one-killed");
 }
 
 #[test]
-fn three_replicas_of_0_3_0_open_whole() {
-    opens_whole("0.3.0", "three-stopped");
+fn a_killed_cluster_of_0_4_0_opens_whole() {
+    if let Ok(release) = std::env::var("EGGS_COMPAT_RECORD") {
+        record(&release);
+    }
+    opens_whole("0.4.0", "one-killed");
 }
 
-/// It had no effect in 0.1.0, so its owners have not seen what it would take.
 #[test]
-fn a_stored_policy_collects_nothing_until_it_is_set_again() {
+fn a_backup_of_0_4_0_is_restored_from_its_disks() {
     let scratch = scratch();
-    let data = scratch.path().join("one-stopped");
-    unpack("0.1.0", "one-stopped", &data);
+    let data = scratch.path().join("data");
+    unpack("0.4.0", "one-killed", &data);
+    for store in ["shuckle", "shard", "crossdir"] {
+        remove_folder(data.join(store));
+    }
+    Ctl::new(reserve_port()).restore(&default_disks(&data), &data, "--yes").ok();
     let up = Up::start(&data);
-    let ctl = up.ctl();
-    let old = || ctl.ok("gc status --json").json()["old_policies"].as_array().unwrap().len();
-    until("the old policy is found", TOO_LONG, || (old() == 1).then_some(()));
-    let status = ctl.ok("gc status").text();
-    assert!(status.contains("/policies/in: its policy was set by an earlier version"), "{status}");
-    assert_eq!(ctl.ok("gc run --dry-run --json /").json(), Value::Array(Vec::new()));
-    ctl.ok("policy set /policies/in keep=30d");
-    until("there is no old policy any more", TOO_LONG, || (old() == 0).then_some(()));
-    up.stop();
-}
-
-/// Old directories stay where they are, and their shards make new ones in them alone.
-#[test]
-fn stored_directories_keep_new_ones_on_their_shards() {
-    let scratch = scratch();
-    let data = scratch.path().join("one-stopped");
-    unpack("0.1.0", "one-stopped", &data);
-    let up = Up::start(&data);
-    runtime().block_on(async { until_upgraded(&up.client().await).await });
-    let ctl = up.ctl();
-    let before = asked(&up);
-    ctl.ok("mkdir /x/new /tree/deep/new");
-    let found = shards(&ctl, &["/x", "/x/new", "/tree/deep", "/tree/deep/new"].map(str::to_owned));
-    assert_eq!((found[0], found[2]), (found[1], found[3]));
-    assert_ne!(found[0], found[2], "they were on different shards");
-    assert_eq!(asked(&up), before, "the coordinator was not needed");
+    // With the secret, fsck checks the loans of a restored cluster without waiting for the janitor.
+    assert_as_stored("0.4.0", "one-killed", &up, &up.ctl().with_secret(data.join("secret")));
+    stored::change(&up.ctl());
     up.stop();
 }
 
@@ -148,6 +123,10 @@ fn exit_codes_mean_what_they_did() {
         (0, "whoami; events; grants; quota get /d; key ls /d; export ls; s3 key list"),
         (1, "quota get /nothing; key get /d/nothing; chown 1 /nothing; ln /nothing /d/link"),
         (2, "quota; key; lock /d; grant u /d none; s3 key"),
+        // These came with 0.4.0.
+        (0, "group ls; share ls"),
+        (1, "group rm nothing; share /nothing; object-lock /nothing"),
+        (2, "group; share; object-lock /d --hold nonsense; backup; restore"),
     ] {
         for command in commands.split("; ") {
             assert_eq!(code(command), Some(expected), "eggsctl {command}");

@@ -7,7 +7,8 @@ use eggs_tests::Ctl;
 use serde_json::{Value, json};
 
 /// Everything that does not depend on when and where it is asked: names, attributes, checksums of contents, dead entries.
-/// After 0.1.0 also special files, versions, snapshots and users; after 0.2.0 also quotas, a key and grants.
+/// After 0.1.0 also special files, versions, snapshots and users; after 0.2.0 also quotas, a key and grants; after 0.3.0 also groups.
+/// Locks and snapshots that end are left to [`super::since_0_4_0`].
 pub fn describe(release: &str, ctl: &Ctl) -> Value {
     let entries = ctl.ok("ls -R --json /").json();
     let of_type = |kind: &str| -> Vec<OsString> {
@@ -25,26 +26,38 @@ pub fn describe(release: &str, ctl: &Ctl) -> Value {
     let mut held = json!({
         "entries": entries,
         // The janitor may move blocks.
-        "attributes": without(attributes, "spans"),
+        "attributes": without(attributes, &["spans", "locked_until", "locked_until_ns"]),
         "dead": ask("ls --dead --json", &directories),
         "checksums": ask("checksum -a sha256 --json", &files),
         "fsck": ctl.ok("fsck --json").json()["clean"],
         "faults": ctl.ok("verify -r / --json").json()["faults"],
     });
-    if release != "0.1.0" {
-        let versions = |file| without(ask("log --json", std::slice::from_ref(file)), "command");
+    if is_since(release, "0.2.0") {
+        let log = |file| ask("log --json", std::slice::from_ref(file));
+        let versions = |file| without(log(file), &["command", "locked_until", "locked_until_ns"]);
         held["versions"] = files.iter().map(versions).collect();
-        held["snapshots"] = ctl.ok("snapshot ls --json").json();
+        let snapshots = ctl.ok("snapshot ls --json").json();
+        let lasting = snapshots.as_array().expect("rows").iter().filter(|row| row["until"].is_null());
+        held["snapshots"] = lasting.cloned().collect();
         held["kept"] = held["snapshots"].as_array().expect("rows").iter().map(|row| kept(ctl, row)).collect();
-        held["users"] = ctl.ok("user ls --json").json();
+        held["users"] = without(ctl.ok("user ls --json").json(), &["used_at", "used_at_ns"]);
     }
-    if !matches!(release, "0.1.0" | "0.2.0") {
+    if is_since(release, "0.3.0") {
         held["quotas"] = ctl.ok("quota ls --json /").json();
         held["key"] = ctl.ok("key get --json /teams/x/version").json();
         // Whether the path was found in time depends on the load.
-        held["grants"] = without(ctl.ok("grants --json").json(), "found");
+        held["grants"] = without(ctl.ok("grants --json").json(), &["found"]);
+    }
+    if is_since(release, "0.4.0") {
+        held["groups"] = ctl.ok("group ls --json").json();
     }
     held
+}
+
+/// Whether `release` is `first` or a later one.
+pub fn is_since(release: &str, first: &str) -> bool {
+    let number = |part: &str| part.parse::<u32>().expect("a version");
+    release.split('.').map(number).ge(first.split('.').map(number))
 }
 
 /// The names and contents that a snapshot keeps.
@@ -57,9 +70,9 @@ fn kept(ctl: &Ctl, snapshot: &Value) -> Value {
     json!({ "entries": entries, "contents": contents })
 }
 
-fn without(mut documents: Value, field: &str) -> Value {
+fn without(mut documents: Value, fields: &[&str]) -> Value {
     for document in documents.as_array_mut().expect("documents") {
-        document.as_object_mut().expect("a document").remove(field);
+        document.as_object_mut().expect("a document").retain(|field, _| !fields.contains(&field.as_str()));
     }
     documents
 }

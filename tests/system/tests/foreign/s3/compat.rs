@@ -1,8 +1,10 @@
-//! Objects that the gateway of 0.3.0 stored, read by `curl` with an access key of that time.
+//! Objects that the gateways of 0.3.0 and 0.4.0 stored, read by `curl` with an access key of that time.
 
+use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Command;
 
-use eggs_tests::{TOO_LONG, Up, checkout, reserve_port, run, scratch, unpack};
+use eggs_tests::{Outcome, TOO_LONG, Up, checkout, reserve_port, run, scratch, unpack};
 
 /// Headers with which 0.3.0 answered. `both` is an object and a prefix, and `parts` was a multipart upload.
 const HEADERS: [(&str, &str); 7] = [
@@ -16,21 +18,47 @@ const HEADERS: [(&str, &str); 7] = [
 ];
 const PART_BYTES: usize = 5 << 20;
 
+/// The ids that 0.4.0 gave to the versions of each key, the oldest first.
+const VERSIONS: [(&str, [&str; 3]); 3] = [
+    ("note", ["30c0000000000001", "30c0000000000004", "30c0000000000007"]),
+    ("dir/gone", ["30c0000000000002", "30c0000000000005", "30c0000000000008"]),
+    ("locked", ["30c0000000000003", "30c0000000000006", "30c0000000000009"]),
+];
+/// The newest version of `dir/gone`.
+const DELETE_MARKER: &str = "30c000000000000a";
+/// Requests to that bucket, each with a part of the answer of 0.4.0.
+const SETTINGS: [(&str, &str); 7] = [
+    ("?versioning=", "<Status>Enabled<"),
+    ("?cors=", "<AllowedOrigin>https://example.org<"),
+    ("?lifecycle=", "<Prefix>logs/<"),
+    ("?lifecycle=", "<Days>30000<"),
+    ("/locked?retention=", "<Mode>COMPLIANCE<"),
+    ("/locked?retention=", "<RetainUntilDate>2077-01-01T03:54:30.000Z<"),
+    ("/note?legal-hold=", "<Status>ON<"),
+];
+
+/// Starts a copy of a release's cluster in `data`. Returns it, and the address of its gateway.
+fn start(release: &str, data: &Path) -> (Up, SocketAddr) {
+    unpack(&checkout().join(format!("tests/compat/{release}/stored.tar.zst")), "one-killed", data);
+    let address = reserve_port();
+    (Up::start_with(data, &[&format!("--s3={address}"), "--s3-cors-origin=https://example.org"]), address)
+}
+
+fn curl(key: &str, method: &str, url: &str) -> Outcome {
+    let mut curl = Command::new("curl");
+    curl.args(["-q", "-fsS", "--noproxy", "*", "--retry", "5", method]);
+    curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", key.trim()]);
+    curl.args(["-H", "x-amz-content-sha256:UNSIGNED-PAYLOAD", url]);
+    run(&mut curl, b"", TOO_LONG).code(0)
+}
+
 #[test]
 fn stored_objects_have_their_contents_headers_and_tags() {
     let data = scratch();
-    unpack(&checkout().join("tests/compat/0.3.0/stored.tar.zst"), "one-killed", data.path());
-    let address = reserve_port();
-    let up = Up::start_with(data.path(), &[&format!("--s3={address}")]);
+    let (up, address) = start("0.3.0", data.path());
     let key = up.ctl().ok("cat /examples/key").text();
-    let request = |method: &str, object: &str| {
-        let mut curl = Command::new("curl");
-        curl.args(["-q", "-fsS", "--noproxy", "*", "--retry", "5", method]);
-        curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", key.trim()]);
-        curl.args(["-H", "x-amz-content-sha256:UNSIGNED-PAYLOAD"]);
-        curl.arg(format!("http://{address}/objects/{object}"));
-        run(&mut curl, b"", TOO_LONG).code(0)
-    };
+    let request =
+        |method: &str, object: &str| curl(&key, method, &format!("http://{address}/objects/{object}"));
 
     for (object, header) in HEADERS {
         let headers = request("--head", object).text();
@@ -42,5 +70,29 @@ fn stored_objects_have_their_contents_headers_and_tags() {
     assert!(request("--get", "parts").stdout == ["part 1\n", "part 2\n"].map(part).concat());
     let tags = request("--get", "both?tagging=").text();
     assert!(tags.contains("<Tag><Key>a</Key><Value>b</Value></Tag>"), "{tags}");
+    up.stop();
+}
+
+#[test]
+fn a_stored_bucket_has_its_versions_locks_and_rules() {
+    let data = scratch();
+    let (up, address) = start("0.4.0", data.path());
+    let key = up.ctl().ok("cat /examples/owner").text();
+    let get = |request: &str| curl(&key, "--get", &format!("http://{address}/versions{request}")).text();
+
+    let listed = get("?versions=");
+    assert_eq!(listed.matches("<VersionId>").count(), 10, "{listed}");
+    let marker = listed.split("DeleteMarker>").nth(1);
+    assert!(marker.is_some_and(|marker| marker.contains(DELETE_MARKER)), "{listed}");
+    for (object, ids) in VERSIONS {
+        for (number, id) in (1..).zip(ids) {
+            assert!(listed.contains(id), "{id}: {listed}");
+            assert_eq!(get(&format!("/{object}?versionId={id}")), format!("{object} {number}"));
+        }
+    }
+    for (request, part) in SETTINGS {
+        let answer = get(request);
+        assert!(answer.contains(part), "{request} lacks {part}: {answer}");
+    }
     up.stop();
 }

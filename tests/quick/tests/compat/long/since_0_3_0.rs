@@ -2,7 +2,7 @@
 
 use eggs_tests::{Ctl, Up, scratch, write_private};
 
-use super::unpack;
+use crate::compat::unpack;
 
 fn with_stored(test: impl FnOnce(&Ctl)) {
     let data = scratch();
@@ -13,6 +13,7 @@ fn with_stored(test: impl FnOnce(&Ctl)) {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn a_stored_login_has_its_grant_and_nothing_else() {
     with_stored(|ctl| {
         let home = scratch();
@@ -26,6 +27,7 @@ fn a_stored_login_has_its_grant_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn stored_hard_links_are_one_file() {
     with_stored(|ctl| {
         let contents = ctl.ok("cat /teams/x/linked").text();
@@ -40,6 +42,7 @@ fn stored_hard_links_are_one_file() {
 
 /// The file has pieces of a purged file and of its own earlier versions.
 #[test]
+#[ignore = "in the full suite"]
 fn stored_shared_contents_outlive_the_files_that_lent_them() {
     with_stored(|ctl| {
         let mut contents: String = (1..=200_000).map(|n| format!("{n}\n")).collect();
