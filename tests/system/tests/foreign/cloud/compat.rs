@@ -1,9 +1,13 @@
-//! A cluster of 0.3.0 that has a bucket as a disk, and an export. Its archive has the data of its MinIO, too.
+//! A cluster of 0.3.0 that has a bucket as a disk, and an export, and the backup that 0.4.0 made of the same files.
+//! Each archive has the data of its MinIO.
+
+use std::path::Path;
 
 use eggs_testkit::{BucketServer, Proxy, Software};
-use eggs_tests::{TOO_LONG, bytes, checkout, scratch, unpack, until};
+use eggs_tests::{Ctl, TOO_LONG, bytes, checkout, reserve_port, scratch, unpack, until};
 
 use super::Cloud;
+use super::encrypted::with_key;
 
 /// The SHA-256 of what was stored. `/direct` was written to the bucket, `/copied` is on the disks too, and
 /// `/moved` has left them.
@@ -16,24 +20,30 @@ const FILES: [(&str, &str); 7] = [
     ("/exported/goes", "d7ff9f2da628d4d45695eb4a7d83a87b3035e299f3092fc40b574619e196d706"),
     ("--at before /direct/large", "b609086a68d3d21e0e51d67bf0c58c00fc8569a10f81c594a3fbfcd878cc9c68"),
 ];
+/// The example key that the backup is encrypted with.
+const BACKUP_KEY: &str = "533cebce5ae4a538d34c33dc71b4e315e6923a7bec3af6c2fdc74110a663ab4b";
 
-fn stored() -> Cloud {
-    let archive = checkout().join("tests/compat/0.3.0/bucket.tar.zst");
+fn stored(archive: &Path) -> Cloud {
     let folder = scratch();
-    unpack(&archive, "data", &folder.path().join("data"));
-    unpack(&archive, "minio", &folder.path().join("server/data"));
+    unpack(archive, "minio", &folder.path().join("server/data"));
     let server = BucketServer::start(Software::Minio, &folder.path().join("server"));
     Cloud { proxy: Proxy::start(server.address()), server, folder }
 }
 
-#[test]
-fn a_stored_cluster_reads_writes_and_exports_to_minio() {
-    let cloud = stored();
-    let (up, ctl) = cloud.up_with(&["--disk=s3://cold/p:CLOUD"], &[]);
+fn assert_has_files(ctl: &Ctl) {
     for (file, sha256) in FILES {
         let found = ctl.ok(&format!("checksum -a sha256 {file}")).text();
         assert!(found.contains(sha256), "{file}: {found}");
     }
+}
+
+#[test]
+fn a_stored_cluster_reads_writes_and_exports_to_minio() {
+    let archive = checkout().join("tests/compat/0.3.0/bucket.tar.zst");
+    let cloud = stored(&archive);
+    unpack(&archive, "data", &cloud.path("data"));
+    let (up, ctl) = cloud.up_with(&["--disk=s3://cold/p:CLOUD"], &[]);
+    assert_has_files(&ctl);
     ctl.ok("verify -r /");
     ctl.ok("fsck --buckets");
 
@@ -51,5 +61,20 @@ fn a_stored_cluster_reads_writes_and_exports_to_minio() {
         let object = cloud.rclone(&format!("cat server:mirror/e/{name}")).code(0);
         assert!(object.stdout == ctl.ok(&format!("cat /exported/{name}")).stdout, "{name}");
     }
+    up.stop();
+}
+
+#[test]
+fn an_encrypted_backup_of_0_4_0_is_restored_from_the_bucket_alone() {
+    let cloud = stored(&checkout().join("tests/compat/0.4.0/backup.tar.zst"));
+    let key = with_key(BACKUP_KEY);
+    let no_cluster = cloud.ctl(&Ctl::new(reserve_port())).with_variables(&key);
+    no_cluster.restore(&["s3://cold/p"], &cloud.path("data"), "--yes").ok();
+
+    let (up, ctl) = cloud.up_with(&["--disk=s3://cold/p:CLOUD"], &key);
+    assert_has_files(&ctl);
+    let new = bytes(90_000, 1);
+    ctl.run_with(["put", "-", "/direct/new"], &new).ok();
+    assert!(ctl.ok("cat /direct/new").stdout == new);
     up.stop();
 }
