@@ -10,7 +10,7 @@ use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, with
 const SIZE: usize = 2 << 20;
 
 /// Fills a new directory with what the load does not use: shared contents, a hard link, a quota and a key.
-fn fill(ctl: &Ctl, directory: &str) {
+pub fn fill(ctl: &Ctl, directory: &str) {
     ctl.ok(&format!("mkdir {directory}"));
     ctl.ok(&format!("policy set {directory} share=on"));
     ctl.run_with(["put", "-", &format!("{directory}/file")], &bytes(SIZE, 1)).ok();
@@ -20,7 +20,7 @@ fn fill(ctl: &Ctl, directory: &str) {
     ctl.ok(&format!("key put {directory}/key 17"));
 }
 
-fn assert_filled(ctl: &Ctl, directory: &str) {
+pub fn assert_filled(ctl: &Ctl, directory: &str) {
     for name in ["file", "copy", "link"] {
         assert!(ctl.ok(&format!("cat {directory}/{name}")).stdout == bytes(SIZE, 1), "{directory}/{name}");
     }

@@ -1,0 +1,58 @@
+//! The upgrade from 0.4.0. It has today's level, so all that it can do works while versions are mixed, and no switch follows.
+
+use eggs_daemon::VERSION;
+use eggs_proto::limits::{LEVEL, LEVEL_NEEDS};
+use eggs_tests::{Ctl, runtime, until_level};
+
+use super::{Upgrade, create_closed, formats, from_0_3_0, with_release};
+
+const _: () =
+    assert!(LEVEL == LEVEL_NEEDS, "the test must wait for the switch, and see 0.4.0 refused after it");
+
+/// Fills a new directory with what the load does not use. 0.4.0 has added versions and their locks.
+fn fill(ctl: &Ctl, directory: &str) {
+    from_0_3_0::fill(ctl, directory);
+    ctl.ok(&format!("mkdir {directory}/versions"));
+    let _ = ctl.run(["policy", "set", &format!("{directory}/versions"), "object-lock=on"]).code(0);
+    let file = format!("{directory}/versions/file");
+    for contents in ["first", "second"] {
+        ctl.run_with(["put", "-", &file], contents.as_bytes()).ok();
+    }
+    ctl.ok(&format!("object-lock {file} --for 1d"));
+}
+
+fn assert_filled(ctl: &Ctl, directory: &str) {
+    from_0_3_0::assert_filled(ctl, directory);
+    let file = format!("{directory}/versions/file");
+    let first = &ctl.ok(&format!("log --json {file}")).json()[1];
+    assert_eq!(ctl.ok(&format!("cat --at {} {file}", first["created_at_ns"])).text(), "first");
+    ctl.refused(&format!("mv {file} {file}-moved"), &["locked"]);
+}
+
+#[test]
+fn hosts_are_upgraded_one_by_one_under_load() {
+    with_release("0.4.0", |network, old, folder| {
+        let (hosts, login) = create_closed(folder, network, old);
+        runtime().block_on(async { until_level(&hosts.client().await, LEVEL_NEEDS).await });
+        let ctl = hosts.ctl();
+        let old_ctl = ctl.with_programs(old);
+        fill(&old_ctl, "/before");
+        let mut upgrade = Upgrade::begin(hosts, old, Some(login));
+
+        upgrade.install(0, None);
+        let said = ctl.run(["doctor"]).code(1).text();
+        assert!(said.contains("0.4.0") && said.contains(VERSION), "{said}");
+        fill(&ctl, "/mixed");
+        upgrade.install(1, None);
+        upgrade.compare_replicas();
+        upgrade.install(2, None);
+        fill(&old_ctl, "/after");
+
+        let hosts = upgrade.finish();
+        assert_eq!(formats(&hosts), ["eggsfs 5"; 9]);
+        for directory in ["/before", "/mixed", "/after"] {
+            assert_filled(&ctl, directory);
+            assert_filled(&old_ctl, directory);
+        }
+    });
+}
