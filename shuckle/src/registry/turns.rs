@@ -35,3 +35,49 @@ impl Turns {
         tokio::spawn(written).await.unwrap_or(Err(ConsensusError::Stopped))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use eggs_consensus::{Event, Options, Role};
+    use eggs_machine::group;
+    use eggs_proto::StoreId;
+    use eggs_shuckle_core::RegistryMachine;
+    use futures_util::FutureExt as _;
+    use futures_util::future::join_all;
+    use tokio::sync::watch;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn each_write_sees_the_one_before_also_if_its_caller_has_left() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = StoreId(1);
+        let directory = folder.path().to_owned();
+        let options =
+            Options { name: "shuckle", directory, store, lease: false, snapshot_bytes_per_second: 1 << 20 };
+        let (elected, mut leads) = watch::channel(false);
+        let on_event = move |event| _ = elected.send(matches!(event, Event::Role(_, Role::Leader { .. })));
+        let (consensus, _runner) =
+            eggs_consensus::spawn(&options, |_| Some(RegistryMachine), on_event).unwrap();
+        consensus.found(vec![(GROUP, vec![store])]);
+        tokio::time::timeout(Duration::from_secs(60), leads.wait_for(|&leads| leads)).await.unwrap().unwrap();
+
+        // Every applied command advances the group's clock.
+        let (seen, clocks) = std::sync::mpsc::channel();
+        let prepare = move |view: &dyn Table, _| {
+            seen.send(group::clock(view).unwrap()).unwrap();
+            Ok(Bytes::new())
+        };
+        let turns = Turns::new(consensus);
+        let write = || turns.write(WriteId::NONE, prepare.clone());
+        for _ in 0..20 {
+            assert_eq!(write().now_or_never(), None);
+            assert!(join_all([write(), write()]).await.iter().all(Result::is_ok));
+        }
+        let clocks = Vec::from_iter(clocks.try_iter());
+        assert_eq!(clocks.len(), 60);
+        assert!(clocks.is_sorted_by(|before, after| before < after), "{clocks:?}");
+    }
+}
