@@ -177,6 +177,7 @@ fn sharing_ops() -> impl Strategy<Value = Op> {
     })
 }
 
+// The large strategies are boxed. Without optimisation, a union of their value trees overflows the stack.
 pub fn client_ops() -> impl Strategy<Value = Op> {
     let xattrs = prop::collection::vec(
         (names(), names()).prop_map(|(name, value)| pb::ExtendedAttribute { name, value }),
@@ -282,6 +283,7 @@ pub fn client_ops() -> impl Strategy<Value = Op> {
         local_ops(),
         version_ops(),
     ]
+    .boxed()
 }
 
 /// The files and instants of [`peopled`] are among the entries.
@@ -350,6 +352,7 @@ pub fn local_ops() -> impl Strategy<Value = Op> {
             }
         ),
     ]
+    .boxed()
 }
 
 pub fn steps() -> impl Strategy<Value = Op> {
@@ -504,6 +507,7 @@ pub fn steps() -> impl Strategy<Value = Op> {
             Op::ForgetTransactions(pb::ForgetTransactions { transactions, floor })
         }),
     ]
+    .boxed()
 }
 
 pub fn janitor_ops() -> impl Strategy<Value = Op> {
@@ -538,6 +542,7 @@ pub fn janitor_ops() -> impl Strategy<Value = Op> {
             })
         }),
     ]
+    .boxed()
 }
 
 fn reads() -> impl Strategy<Value = Read> {
@@ -647,6 +652,7 @@ proptest! {
     /// What a coordinator would never do leaves rows that `check` may not like; a client's operations
     /// must not.
     #[test]
+    #[ignore = "in the full suite"]
     fn clients_cannot_break_a_shard(
         raised in any::<bool>(),
         batches in prop::collection::vec(prop::collection::vec(client_ops(), 1..4), 1..12),
@@ -668,6 +674,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "in the full suite"]
     fn nonsense_steps_are_answered(
         raised in any::<bool>(),
         ops in prop::collection::vec(prop_oneof![steps(), client_ops(), janitor_ops()], 1..30),
