@@ -58,9 +58,6 @@ impl Bench {
             Location::Cluster(_) => Some(Trees::new(context.client_without_cache().await?)),
             Location::Local(_) => None,
         };
-        if let Some(notice) = build::NOTICE {
-            context.out.remark(format_args!("this build is {notice}"));
-        }
         let measuring = async {
             let first = match (&location, &trees) {
                 (Location::Cluster(path), Some(trees)) => trees.bench(path, &options).await?,
@@ -77,6 +74,9 @@ impl Bench {
             context.out.json(&columns.iter().map(json_of).collect::<Value>())?;
         } else {
             context.out.line(self.text(&columns))?;
+        }
+        if let Some(notice) = build::NOTICE {
+            context.out.remark(format_args!("this build is {notice}"));
         }
         if columns.iter().any(|(_, bench)| bench.stays_deleted) {
             context.out.remark("the files are deleted, and take space for as long as the policy `keep` says");
