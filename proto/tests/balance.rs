@@ -136,6 +136,7 @@ fn homes(spread: bool) -> (f64, u64) {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn a_thousand_users() {
     let (uneven, alone) = homes(true);
     assert!(uneven <= 1.1 && alone >= 95, "{uneven}, {alone} %");

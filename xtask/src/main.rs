@@ -34,11 +34,11 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Everything that must be green before a change goes in: formatting, lints, licences, tests, the upgrade
+    /// Everything that must be green before a change goes in: formatting, lints, licences, tests
     Ci(ci::Ci),
     /// Build the programs and run all tests that this machine can run (without cargo-nextest, the quick ones)
     Test(test::Test),
-    /// The long runs: more seeds, tests at their full sizes, long tests, upgrades from older releases
+    /// The long runs: more seeds, tests at their full sizes, long tests, upgrades from each release
     Soak(soak::Soak),
     /// Run the simulation: --seed N replays, --seeds A..B looks for trouble, --bug NAME plants some
     Sim(programs::Sim),

@@ -80,11 +80,6 @@ impl Release {
         self.folder().is_ok_and(|folder| folder.exists())
     }
 
-    /// Whether this clone has its sources. A shallow one may not.
-    pub fn is_in_clone(&self) -> bool {
-        resolve(&self.commit).is_ok()
-    }
-
     /// Builds its programs, unless they are there.
     pub fn build(&self) -> Result<()> {
         if self.is_built() {

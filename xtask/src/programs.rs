@@ -1,7 +1,7 @@
 //! The programs behind `sim` and `bench`: built, then run.
 //!
 //! `cargo xtask` itself is a development build of few dependencies, so that it starts at once. Figures need the
-//! release build; the simulation is optimised in both.
+//! release build, and the simulation has a profile of its own.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -27,6 +27,8 @@ impl Rest {
     }
 }
 
+/// The profile with the checks of a development build, and enough optimisation for the simulation.
+pub const SEARCH: &str = "search";
 /// What `cargo run` builds.
 pub const FIRST: &[&str] = &["eggsctl"];
 pub const BENCH: &[&str] = &["eggsctl", "eggs-blockd", "eggs-bench"];
@@ -46,7 +48,7 @@ pub fn bench(rest: &Rest) -> Result<()> {
 /// Replays a seed or looks for trouble in a range of them.
 #[derive(Debug, Args)]
 pub struct Sim {
-    /// Optimise: worth it from thousands of seeds on
+    /// Optimise fully: worth it from thousands of seeds on
     #[arg(long)]
     release: bool,
     #[command(flatten)]
@@ -55,17 +57,17 @@ pub struct Sim {
 
 impl Sim {
     pub fn run(&self) -> Result<()> {
-        let mut build = vec!["build", "--locked", "--package", "eggs-simulation"];
-        build.extend(self.release.then_some("--release"));
-        run(cargo(&build))?;
-        let mut simulation = Command::new(binary(profile(self.release), "eggs-simulation")?);
+        let mut simulation = Command::new(simulation(self.release)?);
         simulation.args(&self.rest.arguments);
         run(simulation)
     }
 }
 
-pub fn profile(release: bool) -> &'static str {
-    if release { "release" } else { "debug" }
+/// Builds the simulation, and returns its path.
+pub fn simulation(release: bool) -> Result<PathBuf> {
+    let profile = if release { "release" } else { SEARCH };
+    run(cargo(&["build", "--locked", "--package", "eggs-simulation", "--profile", profile]))?;
+    binary(profile, "eggs-simulation")
 }
 
 /// A program that was built.

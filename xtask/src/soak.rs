@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 
 use crate::old::{self, Release};
 use crate::steps::{Steps, run};
-use crate::test::{self, LongTests, Profile, Suite, UPGRADES};
+use crate::test::{LongTests, Profile, Suite, UPGRADES, needs};
 
 /// Seeds of the simulation, besides those of its tests. Loans can lose data, so they get the most.
 const SEEDS: [(&str, &str); 12] = [
@@ -61,7 +61,7 @@ enum Stage {
 
 impl Soak {
     pub fn run(&self) -> Result<()> {
-        let suite = Suite::prepare(self.profile)?;
+        let suite = Suite::prepare(self.profile, &[needs::OF_SUITE, needs::OF_SOAK])?;
         let mut steps = Steps::default();
         for stage in Stage::value_variants().iter().filter(|stage| !self.skip.contains(stage)) {
             match stage {
@@ -72,7 +72,7 @@ impl Soak {
                     }
                 }
                 Stage::Tests => steps.step("long tests", || self.long_tests(&suite)),
-                Stage::Upgrades => steps.step("upgrades", || older_upgrades(&suite)),
+                Stage::Upgrades => steps.step("upgrades", || upgrades(&suite)),
             }
         }
         suite.finish(steps)
@@ -80,13 +80,14 @@ impl Soak {
 
     fn long_tests(&self, suite: &Suite) -> Result<()> {
         let long = LongTests::read()?;
-        long.check(self.profile)?;
+        long.check(suite)?;
         suite.run(&long.filter())
     }
 
     fn seeds(&self) -> Result<()> {
+        let program = self.profile.simulation()?;
         for (workload, seeds) in SEEDS {
-            let mut simulation = Command::new(self.profile.binary("eggs-simulation")?);
+            let mut simulation = Command::new(&program);
             simulation.args(["--workload", workload, "--seeds", seeds]);
             run(simulation)?;
         }
@@ -95,14 +96,11 @@ impl Soak {
 }
 
 fn full_size(suite: &Suite, name: &str, variable: (&str, &str)) -> Result<()> {
-    let mut tests = suite.command(&format!("test({name})"))?;
-    tests.args(["--profile", "long"]).envs([variable]);
-    run(tests)
+    suite.run_with(&format!("test({name})"), |nextest| nextest.args(["--profile", "long"]).envs([variable]))
 }
 
-/// All tests with the programs of a release that `cargo xtask ci` does not run.
-fn older_upgrades(suite: &Suite) -> Result<()> {
+/// All tests with the programs of a release.
+fn upgrades(suite: &Suite) -> Result<()> {
     old::releases()?.iter().try_for_each(Release::build)?;
-    let from_last = test::upgrades_from(&test::last_release()?);
-    suite.run(&format!("{UPGRADES} - {from_last}"))
+    suite.run(UPGRADES)
 }

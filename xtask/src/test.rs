@@ -2,8 +2,9 @@
 //!
 //! `.config/nextest.toml` says which tests run beside each other, and `.config/soak.txt` which are left to `cargo xtask soak`.
 
+mod listing;
 mod long;
-mod needs;
+pub mod needs;
 pub mod quick;
 mod report;
 mod suite;
@@ -32,6 +33,9 @@ pub struct Test {
     /// Only the tests with this in their names. They fail if this machine lacks what they need
     #[arg(conflicts_with_all = ["without_quick", "upgrade"])]
     name: Option<String>,
+    /// Also the tests that only run by hand
+    #[arg(long, requires = "name")]
+    ignored: bool,
     /// Options for cargo-nextest, such as --no-capture
     #[arg(last = true, requires = "name", value_name = "OPTIONS")]
     options: Vec<String>,
@@ -44,10 +48,11 @@ impl Test {
 
     pub fn run(&self) -> Result<()> {
         if let Some(name) = &self.name {
-            self.profile.build()?;
-            let mut tests = self.profile.nextest()?;
-            tests.arg(name).args(&self.options);
-            return run(tests);
+            let mut suite = Suite::prepare(self.profile, &[])?;
+            if self.ignored {
+                suite.include_ignored();
+            }
+            return suite.run_with(&format!("test({name})"), |nextest| nextest.args(&self.options));
         }
         if self.upgrade {
             let release = last_release()?;
@@ -64,18 +69,18 @@ impl Test {
 
     fn everything(&self) -> Result<()> {
         let long = LongTests::read()?;
-        let suite = Suite::prepare(self.profile)?;
+        let suite = Suite::prepare(self.profile, &[needs::OF_SUITE])?;
         // nextest runs no doc tests.
         let mut doc_tests = self.profile.cargo(&["test", "--doc", "--workspace", "--quiet"]);
         let mut filter = format!("all() - {UPGRADES} - {}", long.filter());
         if self.without_quick {
             for package in quick::packages()? {
                 doc_tests.args(["--exclude", &package]);
-                filter.push_str(&format!(" - package(={package})"));
             }
+            filter = format!("{filter} - {}", suite.quick());
         }
         let mut steps = Steps::default();
-        steps.step("list of long tests", || long.check(self.profile));
+        steps.step("list of long tests", || long.check(&suite));
         steps.step("doc tests", || run(doc_tests));
         steps.step("tests", || suite.run(&filter));
         let outcome = suite.finish(steps);
@@ -88,18 +93,18 @@ impl Test {
     }
 }
 
-pub fn last_release() -> Result<Release> {
+fn last_release() -> Result<Release> {
     Ok(old::releases()?.remove(0))
 }
 
 /// The filter for the tests that need the programs of this release.
-pub fn upgrades_from(release: &Release) -> String {
+fn upgrades_from(release: &Release) -> String {
     format!("({UPGRADES} & test({}))", release.name.replace('.', "_"))
 }
 
 /// Runs the upgrades from a release whose programs are built.
-pub fn upgrade(profile: Profile, release: &Release) -> Result<()> {
-    let suite = Suite::prepare(profile)?;
+fn upgrade(profile: Profile, release: &Release) -> Result<()> {
+    let suite = Suite::prepare(profile, &[needs::OF_SUITE])?;
     let mut steps = Steps::default();
     steps.step("tests", || suite.run(&upgrades_from(release)));
     suite.finish(steps)

@@ -172,6 +172,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
         /// CL-2 for one stripe: any `data` cells give the others.
         #[test]
+        #[ignore = "in the full suite"]
         fn any_cells_give_the_others(data in 1..=16usize, parity in 1..=16usize, length in 1..40_000usize,
                                      seed in any::<u64>()) {
             let mut state = seed | 1;

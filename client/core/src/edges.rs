@@ -194,6 +194,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "in the full suite"]
     fn too_many_differences_are_found_share_by_share() {
         const COUNT: u64 = 400_000;
         let differences = |share| {

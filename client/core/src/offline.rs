@@ -167,6 +167,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "in the full suite"]
     fn what_is_asked_again_stays_and_the_rest_goes() {
         let mut answers = Answers::default();
         for n in 0..3 * GENERATION_BYTES / ENTRY_BYTES {

@@ -563,6 +563,7 @@ fn happen(world: &mut World, event: Happens) {
 proptest! {
     /// RG-15, RG-16: whatever happens, what is planned is allowed, and comes to rest.
     #[test]
+    #[ignore = "in the full suite"]
     fn whatever_happens_the_planner_comes_to_rest(
         replicas in prop_oneof![Just(1u32), Just(3), Just(5)],
         events in prop::collection::vec(happens(), 0..30),

@@ -56,3 +56,11 @@ fn number(field: &[u8]) -> u64 {
     let digits = text(field).trim();
     u64::from_str_radix(digits, 8).unwrap_or_else(|error| panic!("'{digits}': {error}"))
 }
+
+/// Puts a copy of a cluster that a release has stored into `data`.
+///
+/// # Panics
+/// When the release has no such cluster.
+pub fn unpack_cluster(release: &str, name: &str, data: &Path) {
+    unpack(&crate::checkout().join("tests/compat").join(release).join("stored.tar.zst"), name, data);
+}

@@ -31,7 +31,7 @@ mod tree;
 mod up;
 mod vandal;
 
-pub use archive::unpack;
+pub use archive::{unpack, unpack_cluster};
 pub use backups::{backup_files, default_disks, flip_file, has_backup};
 pub use binaries::{binary, checkout, old_programs};
 pub use command::{Ctl, DISK_BYTES, Outcome, Purpose, TOO_LONG, measured_program, program, run, until};

@@ -4,25 +4,19 @@
 //! such a file that does not hold any more is a broken promise, not a file to be updated. [`record`] writes the
 //! files of the next release. The system tests check what needs other programs: options, buckets and S3 objects.
 
-mod long;
 mod since_0_4_0;
 mod stored;
 
 use std::path::{Path, PathBuf};
 
 use eggs_tests::{
-    Ctl, TOO_LONG, Up, checkout, default_disks, remove_folder, reserve_port, runtime, scratch, until,
-    until_upgraded,
+    Ctl, TOO_LONG, Up, checkout, default_disks, remove_folder, reserve_port, runtime, scratch,
+    unpack_cluster, until, until_upgraded,
 };
 use serde_json::Value;
 
 fn folder(release: &str) -> PathBuf {
     checkout().join("tests/compat").join(release)
-}
-
-/// Puts a copy of a stored cluster into `data`.
-pub fn unpack(release: &str, name: &str, data: &Path) {
-    eggs_tests::unpack(&folder(release).join("stored.tar.zst"), name, data);
 }
 
 fn assert_as_stored(release: &str, name: &str, up: &Up, ctl: &Ctl) {
@@ -39,7 +33,7 @@ fn assert_as_stored(release: &str, name: &str, up: &Up, ctl: &Ctl) {
 fn opens_whole(release: &str, name: &str) {
     let scratch = scratch();
     let data = scratch.path().join(name);
-    unpack(release, name, &data);
+    unpack_cluster(release, name, &data);
     let up = Up::start(&data);
     assert_as_stored(release, name, &up, &up.ctl());
     until("the shards have counted the old spans", TOO_LONG, || {
@@ -89,10 +83,41 @@ fn a_killed_cluster_of_0_4_0_opens_whole() {
 }
 
 #[test]
+#[ignore = "in the full suite"]
+fn a_stopped_cluster_of_0_1_0_opens_whole() {
+    opens_whole("0.1.0", "one-stopped");
+}
+
+#[test]
+#[ignore = "in the full suite"]
+fn three_replicas_of_0_1_0_open_whole() {
+    opens_whole("0.1.0", "three-stopped");
+}
+
+#[test]
+#[ignore = "in the full suite"]
+fn three_replicas_of_0_2_0_open_whole() {
+    opens_whole("0.2.0", "three-stopped");
+}
+
+#[test]
+#[ignore = "in the full suite"]
+fn three_replicas_of_0_3_0_open_whole() {
+    opens_whole("0.3.0", "three-stopped");
+}
+
+#[test]
+#[ignore = "in the full suite"]
+fn three_replicas_of_0_4_0_open_whole() {
+    opens_whole("0.4.0", "three-stopped");
+}
+
+#[test]
+#[ignore = "in the full suite"]
 fn a_backup_of_0_4_0_is_restored_from_its_disks() {
     let scratch = scratch();
     let data = scratch.path().join("data");
-    unpack("0.4.0", "one-killed", &data);
+    unpack_cluster("0.4.0", "one-killed", &data);
     for store in ["shuckle", "shard", "crossdir"] {
         remove_folder(data.join(store));
     }
@@ -142,7 +167,7 @@ fn record(release: &str) {
     let into = folder(release);
     for name in ["one-killed", "three-stopped"] {
         let scratch = scratch();
-        unpack(release, name, scratch.path());
+        unpack_cluster(release, name, scratch.path());
         let up = Up::start(scratch.path());
         let held = serde_json::to_string_pretty(&stored::describe(release, &up.ctl())).expect("JSON");
         std::fs::write(into.join(format!("{name}.json")), held + "\n").expect("a file");

@@ -202,6 +202,7 @@ fn a_disk_of_another_cluster_is_not_touched() {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn signals_drain() {
     let folder = scratch();
     let data = folder.path().join("data");
@@ -429,6 +430,7 @@ fn three_hosts_in_one_process() {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn leaders_that_move_do_not_make_the_cluster_unavailable() {
     let folder = scratch();
     let data = folder.path().join("data");
@@ -463,6 +465,7 @@ fn up_refused(data: &Path, replicas: &str) -> String {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn killed_while_it_starts() {
     let folder = scratch();
     let data = folder.path().join("data");

@@ -5,17 +5,8 @@ use std::time::{Duration, Instant};
 
 use eggs_client::{Death, ListOptions};
 use eggs_proto::InodeId;
-use eggs_tests::{Ctl, TOO_LONG, Up, assert_same_tree, bytes, run, runtime, scratch, sized, until};
+use eggs_tests::{Ctl, TOO_LONG, Up, assert_same_tree, bytes, now, run, runtime, scratch, sized, until};
 use serde_json::Value;
-
-/// After all that was done, and before all that will be.
-pub fn now(up: &Up) -> u64 {
-    runtime().block_on(async {
-        let client = up.client().await;
-        client.resolve("/").await.unwrap();
-        client.now().0
-    })
-}
 
 /// Shards keep the past once they know that all hosts can. In a new cluster that takes a moment.
 fn wait_until_it_remembers(up: &Up, directory: &str) {

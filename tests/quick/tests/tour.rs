@@ -7,6 +7,7 @@ use std::time::Instant;
 use eggs_tests::{Ctl, Tree, Up, assert_same_tree, bytes, odd_names, scratch, seed};
 
 #[test]
+#[ignore = "in the full suite"]
 fn a_real_tree_goes_in_and_comes_back() {
     seed();
     let folder = scratch();

@@ -143,5 +143,5 @@ fn replay(options: &Options, seed: u64) -> String {
         options.bug.map(|bug| format!(" --bug {bug}")),
     ];
     let flags: String = flags.into_iter().flatten().collect();
-    format!("cargo run -p eggs-simulation -- --seed {seed} --trace{flags}")
+    format!("cargo xtask sim --seed {seed} --trace{flags}")
 }

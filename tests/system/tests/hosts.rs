@@ -1,4 +1,4 @@
-//! Tests that need the programs of all daemons, or more time than a quick test has.
+//! Tests that need the programs of all daemons, or a long load.
 
 mod addresses;
 mod backups;

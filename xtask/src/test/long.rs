@@ -1,12 +1,10 @@
 //! The long tests that only `cargo xtask soak` runs. Their list is read at every run, so a change of it needs no build.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context, Result, bail, ensure};
-use serde::Deserialize;
 
-use super::Profile;
-use crate::steps::{output, root};
+use super::Suite;
+use super::listing::{self, Listed};
+use crate::steps::root;
 
 pub const LIST: &str = ".config/soak.txt";
 
@@ -19,24 +17,6 @@ struct Entry {
     /// What nextest calls a binary id.
     program: String,
     name: String,
-}
-
-/// What `cargo nextest list` prints as JSON.
-#[derive(Deserialize)]
-struct Listing {
-    #[serde(rename = "rust-suites")]
-    programs: BTreeMap<String, Program>,
-}
-
-#[derive(Deserialize)]
-struct Program {
-    #[serde(default)]
-    testcases: BTreeMap<String, Case>,
-}
-
-#[derive(Deserialize)]
-struct Case {
-    ignored: bool,
 }
 
 impl LongTests {
@@ -61,16 +41,12 @@ impl LongTests {
 
     /// The filter of nextest for exactly these tests.
     pub fn filter(&self) -> String {
-        let each =
-            self.0.iter().map(|test| format!(" | (binary_id(={}) & test(={}))", test.program, test.name));
-        format!("(none(){})", String::from_iter(each))
+        listing::exactly(self.0.iter().map(|test| (&test.program, &test.name)))
     }
 
     /// Fails if an entry names no test. After a rename, the test would be back in the full suite unnoticed.
-    pub fn check(&self, profile: Profile) -> Result<()> {
-        let mut list = profile.cargo(&["nextest", "list", "--workspace", "--tests", "--message-format=json"]);
-        list.arg("--filterset").arg(self.filter());
-        let unknown = self.unknown(&output(&mut list)?)?;
+    pub fn check(&self, suite: &Suite) -> Result<()> {
+        let unknown = self.unknown(&suite.list(&self.filter())?);
         ensure!(
             unknown.is_empty(),
             "{LIST} names tests that are ignored or do not exist: {}",
@@ -79,13 +55,10 @@ impl LongTests {
         Ok(())
     }
 
-    fn unknown(&self, listing: &str) -> Result<Vec<&str>> {
-        let listing: Listing = serde_json::from_str(listing).context("nextest's list of tests")?;
-        let runs = |entry: &Entry| {
-            let program = listing.programs.get(&entry.program);
-            program.and_then(|program| program.testcases.get(&entry.name)).is_some_and(|case| !case.ignored)
-        };
-        Ok(self.0.iter().filter(|entry| !runs(entry)).map(|entry| entry.name.as_str()).collect())
+    fn unknown(&self, tests: &[Listed]) -> Vec<&str> {
+        let runs =
+            |entry: &Entry| tests.iter().any(|test| test.program == entry.program && test.name == entry.name);
+        self.0.iter().filter(|entry| !runs(entry)).map(|entry| entry.name.as_str()).collect()
     }
 }
 
@@ -104,10 +77,13 @@ mod tests {
     #[test]
     fn an_entry_without_a_test_is_found() {
         let listing = r#"{"rust-suites": {
-            "a": {"testcases": {"runs": {"ignored": false}, "ignored": {"ignored": true}}},
-            "b": {}
+            "a": {"package-name": "a", "testcases": {
+                "runs": {"ignored": false, "filter-match": {"status": "matches"}},
+                "ignored": {"ignored": true, "filter-match": {"status": "mismatch"}}
+            }},
+            "b": {"package-name": "b"}
         }}"#;
         let long = LongTests::parse("a runs\na ignored\na renamed\nb moved\nc gone").unwrap();
-        assert_eq!(long.unknown(listing).unwrap(), ["ignored", "renamed", "moved", "gone"]);
+        assert_eq!(long.unknown(&listing::parse(listing).unwrap()), ["ignored", "renamed", "moved", "gone"]);
     }
 }

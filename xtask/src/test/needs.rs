@@ -19,7 +19,7 @@ pub struct Need {
     tests: &'static [&'static str],
 }
 
-pub const ALL: &[Need] = &[
+pub const OF_SUITE: &[Need] = &[
     Need {
         what: "root with the right to mount",
         probe: "touch file; chown 54321 file; unshare --mount mount -t tmpfs probe .",
@@ -190,7 +190,6 @@ pub const ALL: &[Need] = &[
                   grep -q '"format_version":57' doc/probe.json"#,
         tests: &["^api::tests::(what_breaks_callers|the_rest_may_grow)"],
     },
-    Need { what: "s3s-e2e", probe: "command -v s3s-e2e", tests: &["^foreign::s3::suites::s3s_e2e"] },
     Need {
         what: "faketime, and a Python with boto3 in EGGS_TEST_PYTHON",
         probe: r#"faketime -f +0 true; "${EGGS_TEST_PYTHON?}" -c 'import boto3, pytest'"#,
@@ -221,6 +220,10 @@ pub const ALL: &[Need] = &[
     },
 ];
 
+/// What only tests of `.config/soak.txt` need. `.ci/tools --soak` installs it.
+pub const OF_SOAK: &[Need] =
+    &[Need { what: "s3s-e2e", probe: "command -v s3s-e2e", tests: &["^foreign::s3::suites::s3s_e2e"] }];
+
 /// A need whose probe has failed.
 #[derive(Debug)]
 pub struct Missing {
@@ -240,7 +243,7 @@ pub fn are_required() -> bool {
     std::env::var_os("EGGS_CI").is_some_and(|ci| ci == "1")
 }
 
-pub fn probe(needs: &'static [Need]) -> Result<Vec<Missing>> {
+pub fn probe(needs: impl IntoIterator<Item = &'static Need>) -> Result<Vec<Missing>> {
     let mut missing = Vec::new();
     for need in needs {
         let directory = tempfile::tempdir()?;

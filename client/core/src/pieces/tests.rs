@@ -402,6 +402,7 @@ fn cost_of_pages_of_a_small_database() {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn cost_of_pages_of_a_large_database() {
     assert_cheap(4 << 30, 4096, 6 * 4096);
 }

@@ -377,6 +377,7 @@ fn run(seed: u64) {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn a_key_has_the_versions_of_a_plain_stack() {
     (0..200).for_each(run);
 }

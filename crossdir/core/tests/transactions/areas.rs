@@ -205,6 +205,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn no_inode_lists_an_area_that_it_is_not_in() {
     for seed in 0..SEEDS {
         assert_eq!(run(seed, None), Ok(()), "seed {seed}");

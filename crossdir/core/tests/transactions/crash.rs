@@ -224,6 +224,7 @@ fn run(scenario: &Scenario, kill_at: Option<u64>, seed: u64, weather: Weather) -
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn killed_before_every_output_it_ends_the_same() {
     let mut killed = 0;
     for scenario in scenarios() {
@@ -240,6 +241,7 @@ fn killed_before_every_output_it_ends_the_same() {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn lost_doubled_and_late_messages_change_nothing() {
     let weather = Weather { lose: 25, double: 25, late_ms: 20_000, crash: 10 };
     for scenario in scenarios() {

@@ -101,6 +101,7 @@ fn pairs(operations: &[Operation]) -> impl Iterator<Item = (&Operation, &Operati
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn every_pair_in_every_order() {
     let all_crash = full() || std::env::var("EGGS_EXPLORE").is_ok_and(|value| value == "crashes");
     let tree = scenario::plant();
@@ -133,6 +134,7 @@ fn every_pair_in_every_order() {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn some_triples() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
@@ -148,6 +150,7 @@ fn some_triples() {
 
 /// What a shard does alone beside each transaction, and beside what other clients ask the coordinator for.
 #[test]
+#[ignore = "in the full suite"]
 fn a_shard_alone_beside_every_transaction() {
     let (tree, operations) = together::plant();
     let beside = pairs(&operations)
@@ -173,6 +176,7 @@ fn a_shard_alone_beside_every_transaction() {
 
 /// A move over an empty directory beside the transactions that conflict with it.
 #[test]
+#[ignore = "in the full suite"]
 fn a_replaced_directory_beside_other_transactions() {
     let (tree, operations) = together::plant();
     let bounds = if full() { CRASH } else { UNDISTURBED };
@@ -190,6 +194,7 @@ fn a_replaced_directory_beside_other_transactions() {
 /// XD-8: if the first move were decided again after the others, it would find a loop, or no loop any more but a half
 /// removed directory.
 #[test]
+#[ignore = "in the full suite"]
 fn a_move_and_those_that_turn_the_tree_round() {
     let tree = scenario::plant();
     let mut operations = scenario::operations(&tree.places);
@@ -209,6 +214,7 @@ fn conflicts(operations: &[Operation]) -> impl Iterator<Item = Vec<&Operation>> 
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn two_crashes() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
@@ -219,6 +225,7 @@ fn two_crashes() {
 
 /// XD-8: a driver that was replaced without knowing it does no harm.
 #[test]
+#[ignore = "in the full suite"]
 fn a_replaced_driver_lives_on() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
@@ -234,6 +241,7 @@ fn a_replaced_driver_lives_on() {
 
 /// XD-10: the shards forget a transaction while an older one still runs, and no late step of it runs after that.
 #[test]
+#[ignore = "in the full suite"]
 fn forgetting_beside_an_older_one() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
@@ -244,6 +252,7 @@ fn forgetting_beside_an_older_one() {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn a_lost_message() {
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
@@ -265,11 +274,13 @@ fn finds(what: &str, names: &[&str], spoil: impl Fn(&mut state::State)) {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn a_shard_that_forgets_its_answers_is_found() {
     finds("answered otherwise before", &["/c/g to /a/g", "mkdir /c/b"], |state| state.forgetful = true);
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn a_loop_is_found() {
     finds("is in a loop", &["/a to /c/a", "/c to /a/c"], |state| state.blind = true);
 }

@@ -202,6 +202,7 @@ fn storm(seed: u64) -> Weather {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn the_outcome_is_that_of_one_after_the_other() {
     let (mut kills, mut done, mut refusals) = (0, 0, BTreeMap::<u32, u32>::new());
     for seed in seeds() {
@@ -280,6 +281,7 @@ fn alone(rng: &mut Rng, world: &World, directory: u64) -> pb::WriteOp {
 /// If clients also change the shards directly, there is no order to compare with. But the namespace must still be whole
 /// (XD-11), and each call must have one answer (XD-2; `World` checks it).
 #[test]
+#[ignore = "in the full suite"]
 fn the_namespace_is_whole_whatever_clients_do_meanwhile() {
     for seed in seeds() {
         let _replay = Seed(seed);

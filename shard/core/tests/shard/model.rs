@@ -220,6 +220,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..Default::default() })]
 
     #[test]
+    #[ignore = "in the full suite"]
     fn a_shard_is_a_map_of_maps_with_a_past(raised in any::<bool>(), todo in prop::collection::vec(todo(), 1..60)) {
         let mut world = World::new(raised);
         for step in todo {

@@ -125,6 +125,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
+    #[ignore = "in the full suite"]
     fn counts_are_true_or_not_reported(
         mut domains in prop::collection::vec(0u8..4, 8),
         raised_at in 0usize..12,

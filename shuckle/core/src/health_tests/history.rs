@@ -153,6 +153,7 @@ fn the_rows_of_a_month_are_kept() {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn an_idle_cluster_logs_a_sample_every_quarter_of_an_hour() {
     let mut watched = Watched::new();
     watched.run(870);
@@ -240,6 +241,7 @@ fn an_export_is_a_problem_only_while_it_fails() {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn a_disk_that_comes_and_goes_makes_few_events() {
     let mut watched = Watched::new();
     for _ in 0..20 {

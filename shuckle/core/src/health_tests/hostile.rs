@@ -141,6 +141,7 @@ fn hostile() -> impl Strategy<Value = Op> {
 proptest! {
     /// RG-3, RG-4, RG-6, RG-9: whatever comes, at whatever time.
     #[test]
+    #[ignore = "in the full suite"]
     fn whatever_comes_in_the_registry_stays_sound(
         requests in prop::collection::vec((hostile(), 0u64..20 * SECOND), 0..40)
     ) {

@@ -371,6 +371,7 @@ fn random_run(seed: u64) {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn random_crashes_lose_nothing_answered() {
     for seed in 0..40 {
         random_run(seed);

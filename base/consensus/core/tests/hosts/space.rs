@@ -216,6 +216,7 @@ fn run(seed: u64) -> Model {
 }
 
 #[test]
+#[ignore = "in the full suite"]
 fn a_full_disk_gets_room_again_when_all_is_purged() {
     let runs: Vec<Model> = (0..300).map(run).collect();
     let ran_out = runs.iter().filter(|run| run.ran_out).count();

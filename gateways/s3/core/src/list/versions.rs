@@ -267,6 +267,7 @@ mod tests {
 
         /// S3-3. The characters sort before and after the slash.
         #[test]
+        #[ignore = "in the full suite"]
         fn pages_are_those_of_a_sorted_map(
             mut entries in prop::collection::btree_map(
                 "([ab-][-.0a]{0,2}/){0,3}([ab-][-.0a]{0,2})?",

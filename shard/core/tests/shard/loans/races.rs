@@ -170,6 +170,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..Default::default() })]
 
     #[test]
+    #[ignore = "in the full suite"]
     fn no_order_of_requests_loses_or_leaves_a_file(steps in prop::collection::vec((0u8..20, 0usize..256), 1..200)) {
         let mut world = World::new();
         for (action, n) in steps {

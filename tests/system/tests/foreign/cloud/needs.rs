@@ -1,4 +1,4 @@
-//! Restripe and tiering against each need of a version (JA-14). The other destroyers are in `tests/quick/tests/needs.rs`.
+//! Restripe and tiering against each need of a version (JA-14). The other destroyers are in `root/access/needs.rs`.
 //!
 //! Each case has the directories `$keeps`, with the default policies, and `$lowers`, whose policies are lowered.
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 use eggs_client::{AttributeChanges, Client, Durable, ListOptions, Replace};
 use eggs_tests::{TOO_LONG, Up, runtime, scratch, until_hard_links_are_allowed, until_upgraded};
 
-use crate::held::hold;
+use crate::up::held::hold;
 
 const FILES: usize = 20;
 

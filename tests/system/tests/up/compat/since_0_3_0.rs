@@ -1,19 +1,16 @@
 //! What 0.3.0 was the first to store still has its effect: grants, hard links and shared contents.
 
-use eggs_tests::{Ctl, Up, scratch, write_private};
-
-use crate::compat::unpack;
+use eggs_tests::{Ctl, Up, scratch, unpack_cluster, write_private};
 
 fn with_stored(test: impl FnOnce(&Ctl)) {
     let data = scratch();
-    unpack("0.3.0", "one-killed", data.path());
+    unpack_cluster("0.3.0", "one-killed", data.path());
     let up = Up::start(data.path());
     test(&up.ctl());
     up.stop();
 }
 
 #[test]
-#[ignore = "in the full suite"]
 fn a_stored_login_has_its_grant_and_nothing_else() {
     with_stored(|ctl| {
         let home = scratch();
@@ -27,7 +24,6 @@ fn a_stored_login_has_its_grant_and_nothing_else() {
 }
 
 #[test]
-#[ignore = "in the full suite"]
 fn stored_hard_links_are_one_file() {
     with_stored(|ctl| {
         let contents = ctl.ok("cat /teams/x/linked").text();
@@ -42,7 +38,6 @@ fn stored_hard_links_are_one_file() {
 
 /// The file has pieces of a purged file and of its own earlier versions.
 #[test]
-#[ignore = "in the full suite"]
 fn stored_shared_contents_outlive_the_files_that_lent_them() {
     with_stored(|ctl| {
         let mut contents: String = (1..=200_000).map(|n| format!("{n}\n")).collect();

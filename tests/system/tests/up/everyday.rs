@@ -131,7 +131,10 @@ fn bench_measures_both_sides_and_leaves_nothing_also_after_ctrl_c() {
     let (folder, local) = (scratch(), scratch());
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().with_variables(&[("TMPDIR", local.path().display().to_string())]);
-    let bench = ctl.ok("bench --size 2500K --files 20 --json").json();
+    let bench = ctl.run("bench --size 2500K --files 20 --json".split(' ')).code(0);
+    let notices = Vec::from_iter(bench.complaints().into_iter().map(|line| line.contains("for development")));
+    assert_eq!(notices, Vec::from_iter(cfg!(debug_assertions).then_some(true)), "{}", bench.stderr);
+    let bench = bench.json();
     assert_eq!([&bench[0]["directory"], &bench[1]["directory"]], ["eggs:/", local.path().to_str().unwrap()]);
     for side in bench.as_array().unwrap() {
         assert_eq!([&side["steps"][1]["bytes"], &side["steps"][6]["operations"]], [2500 << 10, 20]);

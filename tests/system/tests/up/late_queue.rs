@@ -13,7 +13,7 @@ use eggs_proto::acl::DEFAULT;
 use eggs_tests::{Up, bytes, runtime, scratch, until_hard_links_are_allowed, until_upgraded};
 use tokio::runtime::Runtime;
 
-use crate::held::hold;
+use crate::up::held::hold;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {

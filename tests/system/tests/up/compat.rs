@@ -1,50 +1,18 @@
-//! The other stored clusters of each release, and the effects that take a cluster of their own to check.
+//! How the settings and directories that releases have stored behave today. The quick tests check that those clusters open whole.
 
 mod since_0_3_0;
 
-use eggs_tests::{TOO_LONG, Up, runtime, scratch, until, until_upgraded};
+use eggs_tests::{TOO_LONG, Up, runtime, scratch, unpack_cluster, until, until_upgraded};
 use serde_json::Value;
 
-use super::{opens_whole, unpack};
-use crate::together::{asked, shards};
-
-#[test]
-#[ignore = "in the full suite"]
-fn a_stopped_cluster_of_0_1_0_opens_whole() {
-    opens_whole("0.1.0", "one-stopped");
-}
-
-#[test]
-#[ignore = "in the full suite"]
-fn three_replicas_of_0_1_0_open_whole() {
-    opens_whole("0.1.0", "three-stopped");
-}
-
-#[test]
-#[ignore = "in the full suite"]
-fn three_replicas_of_0_2_0_open_whole() {
-    opens_whole("0.2.0", "three-stopped");
-}
-
-#[test]
-#[ignore = "in the full suite"]
-fn three_replicas_of_0_3_0_open_whole() {
-    opens_whole("0.3.0", "three-stopped");
-}
-
-#[test]
-#[ignore = "in the full suite"]
-fn three_replicas_of_0_4_0_open_whole() {
-    opens_whole("0.4.0", "three-stopped");
-}
+use crate::up::together::{asked, shards};
 
 /// It had no effect in 0.1.0, so its owners have not seen what it would take.
 #[test]
-#[ignore = "in the full suite"]
 fn a_stored_policy_collects_nothing_until_it_is_set_again() {
     let scratch = scratch();
     let data = scratch.path().join("one-stopped");
-    unpack("0.1.0", "one-stopped", &data);
+    unpack_cluster("0.1.0", "one-stopped", &data);
     let up = Up::start(&data);
     let ctl = up.ctl();
     let old = || ctl.ok("gc status --json").json()["old_policies"].as_array().unwrap().len();
@@ -59,11 +27,10 @@ fn a_stored_policy_collects_nothing_until_it_is_set_again() {
 
 /// Old directories stay where they are, and their shards make new ones in them alone.
 #[test]
-#[ignore = "in the full suite"]
 fn stored_directories_keep_new_ones_on_their_shards() {
     let scratch = scratch();
     let data = scratch.path().join("one-stopped");
-    unpack("0.1.0", "one-stopped", &data);
+    unpack_cluster("0.1.0", "one-stopped", &data);
     let up = Up::start(&data);
     runtime().block_on(async { until_upgraded(&up.client().await).await });
     let ctl = up.ctl();

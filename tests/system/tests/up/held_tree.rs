@@ -3,7 +3,7 @@
 use eggs_client::{AttributeChanges, Client, Directory, Durable, ListOptions, Replace};
 use eggs_tests::{Up, runtime, scratch, until_hard_links_are_allowed, until_upgraded};
 
-use crate::held::hold;
+use crate::up::held::hold;
 
 fn reads(client: &Client) -> u64 {
     client.metrics().requests.iter().filter(|of| of.kind == "shard_read").map(|of| of.count).sum()

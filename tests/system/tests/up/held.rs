@@ -14,7 +14,7 @@ use eggs_proto::balance::SPREAD;
 use eggs_proto::pb;
 use eggs_tests::{TOO_LONG, Up, bytes, runtime, scratch, until_upgraded};
 
-use crate::together::asked;
+use crate::up::together::asked;
 
 macro_rules! reads {
     (

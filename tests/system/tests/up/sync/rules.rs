@@ -5,11 +5,10 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use eggs_tests::{Up, scratch};
+use eggs_tests::{Up, now, scratch};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 
 use super::{counts, sync, write_at};
-use crate::past::now;
 
 const SECOND: u64 = 1_000_000_000;
 

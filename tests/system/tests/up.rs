@@ -1,0 +1,27 @@
+//! Tests that need only `eggsctl up`. Each module covers a feature in more depth than the quick tests have time for.
+
+mod access;
+mod compat;
+mod copies;
+mod dead;
+mod everyday;
+mod exchange;
+mod expiry;
+mod fsck;
+mod handovers;
+mod held;
+mod held_tree;
+mod late_queue;
+mod limits;
+mod links;
+mod placeholders;
+mod publish;
+mod quotas;
+mod real_disks;
+mod shared_holds;
+mod snapshots;
+mod sync;
+mod together;
+mod totals;
+mod verify;
+mod watch;
