@@ -63,7 +63,11 @@ impl ReplicaChange<'_> {
                 // The replacement of the preferred leader becomes the preferred leader.
                 goal.leader = (place.preferred == old.0).then_some(new);
             }
-            ReplicaChange::Lead(host) => goal.leader = Some(replica_on(view, place, group, host)?),
+            ReplicaChange::Lead(host) => {
+                goal.leader = Some(replica_on(view, place, group, host)?);
+                // To name the voters of this map would undo a repair or a move that has begun since.
+                goal.wanted.clear();
+            }
         }
         Ok(goal)
     }
@@ -99,21 +103,29 @@ const OVERRULED_LOOKS: u32 = 5;
 #[derive(Debug)]
 pub struct Goal {
     group: GroupId,
+    /// Empty: whichever voters the registry wants.
     wanted: Vec<StoreId>,
     leader: Option<StoreId>,
 }
 
 impl Goal {
+    fn voters(&self, place: &pb::GroupPlace) -> Vec<u64> {
+        match self.wanted.is_empty() {
+            true => wanted(place).to_vec(),
+            false => self.wanted.iter().map(|store| store.0).collect(),
+        }
+    }
+
     /// Whether the group has the wanted members and leader.
     fn is_reached(&self, place: &pb::GroupPlace) -> bool {
-        let wanted: Vec<u64> = self.wanted.iter().map(|store| store.0).collect();
+        let wanted = self.voters(place);
         let place = pb::GroupPlace { wanted, ..place.clone() };
         is_settled(&place) && self.leader.is_none_or(|leader| leader.0 == place.leader)
     }
 
     /// Whether the registry wants something else by now.
     fn is_overruled(&self, place: &pb::GroupPlace) -> bool {
-        let goal: Vec<u64> = self.wanted.iter().map(|store| store.0).collect();
+        let goal = self.voters(place);
         let other_leader = |leader: StoreId| place.preferred != 0 && place.preferred != leader.0;
         !same_set(&goal, wanted(place)) || self.leader.is_some_and(other_leader)
     }
@@ -189,7 +201,7 @@ fn missing(view: &View<'_>, goal: &Goal, place: &pb::GroupPlace) -> String {
     if !place.alive {
         return "it has no leader".to_owned();
     }
-    let goal_stores: Vec<u64> = goal.wanted.iter().map(|store| store.0).collect();
+    let goal_stores = goal.voters(place);
     let new = goal_stores.iter().find(|store| !place.voters.contains(store));
     if let Some(&new) = new {
         let host = view.host(new);
@@ -259,6 +271,18 @@ mod tests {
         assert_eq!(step(&place), (false, "led by b, will be led by d".to_owned()));
         place.leader = 14;
         assert!(step(&place).0);
+    }
+
+    #[test]
+    fn a_change_of_the_leader_leaves_the_voters_to_the_registry() {
+        let mut map = map();
+        let goal = ReplicaChange::Lead("b").goal(&View::new(&map), GroupId(0)).unwrap();
+        assert_eq!(goal.wanted, []);
+        let place = &mut map.groups[0];
+        place.wanted = vec![12, 13, 14];
+        assert!(!goal.is_overruled(place));
+        place.voters = place.wanted.clone();
+        assert!(goal.is_reached(place));
     }
 
     #[test]
