@@ -24,6 +24,9 @@ pub struct Ci {
     /// Leave a step out; repeatable
     #[arg(long, value_name = "STEP")]
     skip: Vec<Stage>,
+    /// Run only this step; repeatable
+    #[arg(long, value_name = "STEP", conflicts_with = "skip")]
+    only: Vec<Stage>,
     /// Check the advisories too (needs the network)
     #[arg(long)]
     advisories: bool,
@@ -47,7 +50,8 @@ impl Ci {
     pub fn run(&self) -> Result<()> {
         let mut steps = Steps::default();
         for &step in Stage::value_variants() {
-            if self.skip.contains(&step) {
+            let is_chosen = self.only.is_empty() || self.only.contains(&step);
+            if !is_chosen || self.skip.contains(&step) {
                 continue;
             }
             match step {

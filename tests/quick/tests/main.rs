@@ -1,6 +1,6 @@
 //! The tests of real clusters that `cargo test` runs.
 //!
-//! They need only `eggsctl` and a POSIX shell with its basic commands, and pass as any user. They are threads of one
+//! They need only `eggsctl` and bash with the basic commands, and pass as any user. They are threads of one
 //! process, so none may change the environment, the working directory or the umask. Each takes seconds.
 
 mod compat;

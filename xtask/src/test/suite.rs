@@ -117,7 +117,10 @@ impl Suite {
     pub fn run_with(&self, filter: &str, adjust: impl Fn(&mut Command) -> &mut Command) -> Result<()> {
         let filter = format!("({} - {})", needs::without(filter, &self.missing), self.by_hand);
         let tests = self.profile.list(&filter)?;
-        ensure!(!tests.is_empty() || !self.missing.is_empty(), "there is no such test");
+        if tests.is_empty() {
+            ensure!(!self.missing.is_empty(), "there is no such test");
+            eprintln!("WARNING: there is no such test that this machine can run");
+        }
         let searches = SEARCHES.map(|(package, program)| format!("{package}::{program}"));
         let mut outcome = Ok(());
         for is_search in [false, true] {

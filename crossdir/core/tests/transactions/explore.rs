@@ -30,7 +30,7 @@
 //!
 //! By default this covers, within seconds, all pairs, an eighth of those that conflict with one crash, and a part of
 //! everything else. `EGGS_EXPLORE=crashes` adds a crash to every pair that conflicts.
-//! `EGGS_EXPLORE=full cargo nextest run -p eggs-crossdir-core explore::` covers all pairs without the reductions
+//! `EGGS_EXPLORE=full cargo xtask test explore::` covers all pairs without the reductions
 //! of [`Bounds::brief`], triples with a crash, and pairs with two crashes, with a lost message, or with two drivers. It
 //! takes many minutes.
 //!

@@ -2,7 +2,7 @@
 //! them one after the other, in an order where a call that was answered before another began comes first (XD-1, XD-5 to
 //! XD-8, XD-11).
 //!
-//! `EGGS_SEEDS=100..200 cargo nextest run -p eggs-crossdir-core serial::` runs other seeds.
+//! `EGGS_SEEDS=100..200 cargo xtask test serial::` runs other seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! Saves like those of a month, under a policy that keeps little. In the end the disks are as full as what is kept needs.
 //!
-//! `cargo xtask test --release month -- --profile long --run-ignored all --no-capture` takes ninety minutes and keeps an hour, which
+//! `cargo xtask test --release month --ignored -- --profile long --no-capture` takes ninety minutes and keeps an hour, which
 //! is the least that a cluster keeps. With `EGGS_TEST_SECONDS=300` both are shorter: two thirds of the run are kept.
 
 use std::collections::BTreeMap;
