@@ -96,7 +96,7 @@ impl StoreService for Service {
                 () = self.handler.readers.expire(&self.handler.shell) => Ok(()),
                 () = self.follow(joined.map.clone()) => Ok(()),
                 () = self.expire() => Ok(()),
-                () = self.raise_levels() => Ok(()),
+                () = self.follow_level() => Ok(()),
                 () = self.count_spans() => Ok(()),
                 () = self.report_quotas(&joined.registry) => Ok(()),
             }
@@ -152,17 +152,25 @@ impl Service {
         }
     }
 
-    /// Raises the shards that are led here to the level that the cluster has switched to. Does not end.
-    async fn raise_levels(&self) {
-        let mut clusters = self.cluster.subscribe();
-        loop {
-            // A failed write is tried again after this time at the latest.
-            let _ = tokio::time::timeout(EXPIRY_INTERVAL, clusters.changed()).await;
-            let cluster = Arc::clone(&clusters.borrow_and_update());
+    /// Raises the shards that are led here to the level that the cluster has switched to.
+    pub fn raise_levels(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let cluster = Arc::clone(&self.cluster.borrow());
             let due = move |view: &dyn Table, _| eggs_shard_core::level::due(view, &cluster).ok().flatten();
             if let Err(error) = self.tidy(usize::MAX, due).await {
                 tracing::warn!(%error, "shards could not be raised to a new level");
             }
+        })
+    }
+
+    /// Does not end.
+    async fn follow_level(&self) {
+        let mut clusters = self.cluster.subscribe();
+        loop {
+            // A failed write is tried again after this time at the latest.
+            let _ = tokio::time::timeout(EXPIRY_INTERVAL, clusters.changed()).await;
+            clusters.mark_unchanged();
+            self.raise_levels().await;
         }
     }
 

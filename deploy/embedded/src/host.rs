@@ -168,6 +168,11 @@ impl RunningHost {
         self.shard.store().handle().unchecked()
     }
 
+    /// Raises the shards that it leads to the level of the cluster, without waiting for the next map.
+    pub async fn raise_levels(&self) {
+        self.shard.raise_levels().await;
+    }
+
     /// How many disks it has that are well, or were since its start.
     pub fn disks(&self) -> usize {
         // Disks that wait to be taken over are opened and registered together, or refused.

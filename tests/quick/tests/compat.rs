@@ -7,7 +7,7 @@
 mod since_0_4_0;
 mod stored;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use eggs_tests::{
     Ctl, TOO_LONG, Up, checkout, default_disks, remove_folder, reserve_port, runtime, scratch,

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use eggs_proto::{InodeId, InodeType, ShardId};
 use eggs_tests::{
     Ctl, Outcome, Process, TOO_LONG, Up, bytes, get, listing, program, remove_folder, run, scratch, until,
 };
@@ -486,4 +487,17 @@ fn killed_while_it_starts() {
         up.ctl().assert_clean();
         up.stop();
     }
+}
+
+#[test]
+fn a_new_cluster_has_its_level_when_it_is_ready() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    eggs_tests::runtime().block_on(async {
+        let client = up.client().await;
+        // A shard of level 0 refuses holds, even of a file that does not exist.
+        let files = Vec::from_iter(ShardId::all().map(|shard| InodeId::new(InodeType::File, shard, 1 << 39)));
+        client.hold_files(&files).await.unwrap();
+    });
+    up.stop();
 }

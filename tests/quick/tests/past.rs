@@ -5,20 +5,8 @@ use std::time::{Duration, Instant};
 
 use eggs_client::{Death, ListOptions};
 use eggs_proto::InodeId;
-use eggs_tests::{Ctl, TOO_LONG, Up, assert_same_tree, bytes, now, run, runtime, scratch, sized, until};
+use eggs_tests::{Ctl, Up, assert_same_tree, bytes, now, run, runtime, scratch, sized};
 use serde_json::Value;
-
-/// Shards keep the past once they know that all hosts can. In a new cluster that takes a moment.
-fn wait_until_it_remembers(up: &Up, directory: &str) {
-    let ctl = up.ctl();
-    until(&format!("{directory} remembers what it was"), TOO_LONG, || {
-        ctl.ok(&format!("chmod 700 {directory}"));
-        let then = now(up);
-        ctl.ok(&format!("chmod 755 {directory}"));
-        let was = ctl.ok(&format!("stat --json --at {then} {directory}")).json();
-        (was["mode"] == "0700").then_some(())
-    });
-}
 
 fn put(ctl: &Ctl, path: &str, contents: &str) {
     ctl.run_with(["put", "-", path], contents.as_bytes()).ok();
@@ -151,7 +139,6 @@ fn what_was_purged_is_not_kept_and_the_oldest_time_is_said() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     ctl.ok("mkdir /d");
-    wait_until_it_remembers(&up, "/d");
     put(&ctl, "/d/f", "secret");
     let then = now(&up);
     ctl.ok("rm /d/f");
@@ -178,9 +165,6 @@ fn an_undelete_names_the_directory_that_lacks_names_of_then() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     ctl.ok("mkdir -p /d/below /d/whole");
-    for directory in ["/d", "/d/below", "/d/whole"] {
-        wait_until_it_remembers(&up, directory);
-    }
     for name in ["f", "below/purged", "below/g", "whole/h"] {
         put(&ctl, &format!("/d/{name}"), name);
     }
@@ -253,9 +237,6 @@ fn an_undelete_without_a_time_names_the_directory_that_lacks_names_of_the_remova
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     ctl.ok("mkdir -p /d/below /d/whole");
-    for directory in ["/d", "/d/below", "/d/whole"] {
-        wait_until_it_remembers(&up, directory);
-    }
     for name in ["f", "below/purged", "below/g", "whole/early", "whole/h"] {
         put(&ctl, &format!("/d/{name}"), name);
     }
@@ -285,7 +266,6 @@ fn an_undelete_misses_the_first_name_of_a_removal_that_was_not_recorded() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     ctl.ok("mkdir /d");
-    wait_until_it_remembers(&up, "/d");
     for name in ["first", "second"] {
         put(&ctl, &format!("/d/{name}"), name);
     }
@@ -307,7 +287,6 @@ fn a_purge_leaves_what_a_snapshot_has_under_an_older_name() {
     let ctl = up.ctl();
     for directory in ["/d", "/e"] {
         ctl.ok(&format!("mkdir {directory}"));
-        wait_until_it_remembers(&up, directory);
     }
     put(&ctl, "/d/f", "1");
     let at = ctl.ok("snapshot create --json before /d").json()["at_ns"].clone();
@@ -339,7 +318,6 @@ fn versions_are_listed_with_the_command_that_reads_them() {
     let ctl = up.ctl();
     for directory in ["/d", "/e"] {
         ctl.ok(&format!("mkdir {directory}"));
-        wait_until_it_remembers(&up, directory);
     }
     put(&ctl, "/d/f", "1");
     put(&ctl, "/d/f", "22");

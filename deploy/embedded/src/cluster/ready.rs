@@ -35,6 +35,10 @@ impl Cluster {
             }
             if !self.is_ready {
                 self.wait_until_ready().await?;
+                // New shards begin at level 0, where they keep no past and refuse later features.
+                for host in self.hosts.iter().flatten() {
+                    host.raise_levels().await;
+                }
                 self.is_ready = true;
                 self.take_notes().await;
             }
