@@ -94,7 +94,7 @@ fn reaches<'a>(graph: &'a Graph, from: &'a str, to: &str, seen: &mut BTreeSet<&'
 
 /// All paths in the code of a file, as their parts. `a::{b, c}` is two paths.
 fn paths(text: &str) -> Vec<Vec<String>> {
-    let lines = text.lines().take_while(|line| *line != "mod tests {");
+    let lines = text.lines().take_while(|line| !matches!(*line, "mod tests {" | "pub(crate) mod tests {"));
     let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
     let code = code.join("\n") + "\n";
     // `open` has what stands before each brace that is open.
