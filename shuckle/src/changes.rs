@@ -42,7 +42,9 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         Op::ForgetBlockServices(op) => Some(disks(&op.block_services)),
         Op::SetReplicas(op) => {
             let group = u16::try_from(op.group).map_or(GroupId::SHUCKLE, GroupId);
-            Some(format!("{group}: wanted {:x?}, preferred {:x}", op.wanted, op.preferred))
+            let wanted =
+                if op.wanted.is_empty() { "unchanged".to_owned() } else { format!("{:x?}", op.wanted) };
+            Some(format!("{group}: wanted {wanted}, preferred {:x}", op.preferred))
         }
         Op::PauseCollection(op) => Some(if op.paused { "paused" } else { "continued" }.to_owned()),
         Op::PutJob(op) if op.cancel => Some(format!("job {}, cancelled", op.id)),
