@@ -85,7 +85,8 @@ async fn check_readiness(client: &Client) -> Result<(pb::ClusterMapReply, bool)>
         if is_ready(map) {
             return safety::is_current(map, Time(first.now)).then(|| (map.clone(), true));
         }
-        if awaits_leaders(map) {
+        // The registry may have got another leader since the first map.
+        if map.listening || awaits_leaders(map) {
             return None;
         }
         // New leaders know their counts and hosts a moment later, so these alone are a reason to wait.

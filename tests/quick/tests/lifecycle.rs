@@ -433,13 +433,23 @@ fn three_hosts_in_one_process() {
 #[test]
 #[ignore = "in the full suite"]
 fn leaders_that_move_do_not_make_the_cluster_unavailable() {
+    stays_healthy_while_leaders_move("0-255");
+}
+
+#[test]
+#[ignore = "in the full suite"]
+fn a_new_leader_of_the_registry_does_not_make_the_cluster_unavailable() {
+    stays_healthy_while_leaders_move("shuckle");
+}
+
+fn stays_healthy_while_leaders_move(groups: &str) {
     let folder = scratch();
     let data = folder.path().join("data");
     let up = Up::start_with(&data, &["--replicas", "3"]);
     let ctl = up.ctl().with_secret(data.join("secret"));
     let status = ctl.ok("status --json").json();
     for host in status["shards"]["hosts"].as_array().unwrap() {
-        let transfer = ["shard", "transfer-leader", "0-255", host["host"].as_str().unwrap()];
+        let transfer = ["shard", "transfer-leader", groups, host["host"].as_str().unwrap()];
         std::thread::scope(|scope| {
             let moving = scope.spawn(|| ctl.run(transfer).code(0));
             while !moving.is_finished() {
