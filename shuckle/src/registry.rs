@@ -204,9 +204,12 @@ impl Registry {
         let changed = changes::object(&op);
         let entry = changes::entry(&op, &caller, has_secret, address_of(extensions).filter(|_| !passed_on));
         bind_to_secret(&mut op, &self.inner.secret.trust().authority());
-        if passed_on && matches!(op, Op::RegisterStore(_) | Op::RegisterBlockServices(_)) {
+        if matches!(op, Op::RegisterStore(_) | Op::RegisterBlockServices(_)) {
             let mut health = self.inner.health.lock();
-            health.passed_on(&op, self.inner.stopwatch.now());
+            match passed_on {
+                true => health.passed_on(&op, self.inner.stopwatch.now()),
+                false => health.came_directly(&op),
+            }
         }
         if let Op::RegisterJanitor(pb::RegisterJanitor { backups: Some(report), .. }) = &mut op {
             report.now = self.inner.shell.consensus.now().0;

@@ -68,17 +68,20 @@ pub(crate) struct Detours(BTreeMap<String, (String, Run)>);
 impl Health {
     /// Takes in that another replica has passed on a request that was [admitted](crate::admit()).
     pub fn passed_on(&mut self, op: &Op, now: Time) {
-        let (address, host) = match op {
-            Op::RegisterStore(op) => (&op.address, &op.host),
-            Op::RegisterBlockServices(op) => (&op.address, &op.host),
-            _ => return,
-        };
+        let Some((address, host)) = sender(op) else { return };
         let detours = &mut self.detours.0;
         let before = detours.remove(address).map(|(_, run)| run);
         detours.retain(|_, (_, run)| Self::fresh(run.last, now));
         if detours.len() < BLOCK_SERVICES_MAX && validate::host(host).and(validate::address(address)).is_ok()
         {
             detours.insert(address.clone(), (host.clone(), Run::until(before, now)));
+        }
+    }
+
+    /// Takes in that such a request has come from its daemon itself. A busy leader misses some heartbeats, which are then passed on.
+    pub fn came_directly(&mut self, op: &Op) {
+        if let Some((address, _)) = sender(op) {
+            self.detours.0.remove(address);
         }
     }
 
@@ -112,6 +115,15 @@ impl Health {
         }
         let cut = |(from, to): (&str, &str)| pb::Cut { from: from.to_owned(), to: to.to_owned() };
         cuts.into_iter().filter(|(from, to)| from != to).take(CUTS_MAX).map(cut).collect()
+    }
+}
+
+/// The address and the host of a heartbeat.
+fn sender(op: &Op) -> Option<(&String, &String)> {
+    match op {
+        Op::RegisterStore(op) => Some((&op.address, &op.host)),
+        Op::RegisterBlockServices(op) => Some((&op.address, &op.host)),
+        _ => None,
     }
 }
 

@@ -81,3 +81,17 @@ fn a_host_of_disks_whose_heartbeats_are_passed_on_does_not_reach_the_leader() {
     named.dedup();
     assert_eq!(named, [false, true, false]);
 }
+
+#[test]
+fn a_host_whose_heartbeats_are_passed_on_now_and_then_is_in_no_cut() {
+    let mut registry = Registry::three(STALE_AFTER);
+    let (address, host) = ("d:1".to_owned(), "d".to_owned());
+    let beat = Op::RegisterBlockServices(pb::RegisterBlockServices { address, host, ..Default::default() });
+    for is_passed_on in [true, true, false].repeat(4) {
+        match is_passed_on {
+            true => registry.health.passed_on(&beat, Time(registry.now)),
+            false => registry.health.came_directly(&beat),
+        }
+        assert!(registry.cuts_during(1, &[], &[]).is_empty());
+    }
+}

@@ -122,8 +122,10 @@ impl Registry {
             Op::ReadRegistry(op) => self.read(kernel, waiter, Reading::Rows(op)),
             op => {
                 let now = self.even(kernel);
-                if let Some(health) = self.health.as_mut().filter(|_| passed_on) {
-                    health.passed_on(&op, now);
+                match self.health.as_mut() {
+                    Some(health) if passed_on => health.passed_on(&op, now),
+                    Some(health) => health.came_directly(&op),
+                    None => {}
                 }
                 self.run(kernel, waiter, &op, write)
             }
