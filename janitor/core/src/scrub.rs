@@ -1,8 +1,8 @@
 //! When a file is looked at again, and how fast all of them have to be.
 //!
-//! Every block is to be looked at once per period. A file is due when half of the period has passed since it was found
-//! right; at the pace below, going round everything takes at most two fifths of a period. So no file waits for longer
-//! than nine tenths of it, whenever it became due, and what a restart or a slow hour costs has a tenth to spare.
+//! Every block is to be looked at once per period. All files become due together, at each multiple of half the period, so
+//! that drives can sleep in between. At the pace below, going round everything takes at most two fifths of a period.
+//! So no file waits for longer than nine tenths of it, and what a restart or a slow hour costs has a tenth to spare.
 //! When a file was looked at last is kept with the file, so a janitor that starts goes on where the last one was.
 
 use std::time::Duration;
@@ -20,7 +20,9 @@ const PACE_MIN: u64 = 1 << 20;
 /// Whether a file is to be looked at. `scrubbed_at`: unset when it never was; then it is due as one that was found right
 /// when it was made.
 pub fn due(scrubbed_at: Time, created_at: Time, period: Duration, now: Time) -> bool {
-    now.since(found_right(scrubbed_at, created_at, now)) >= period / 2
+    let half_ns = (period / 2).as_nanos().max(1);
+    let scrub_of = |at: Time| u128::from(at.0) / half_ns;
+    scrub_of(found_right(scrubbed_at, created_at, now)) < scrub_of(now)
 }
 
 /// It has not been looked at for longer than it should be.
@@ -99,8 +101,8 @@ mod tests {
         let (period, share) = (Duration::from_secs(100), Share::new(0, 2));
         let check = |round: &mut Round, own: bool, age: u64| {
             let file = (1..).find(|&file| share.has(InodeId(file)) == own).unwrap();
-            let file = pb::StoredFile { file, scrubbed_at: (1000 - age) * SECOND, ..Default::default() };
-            round.checks(&file, share, period, Time(1000 * SECOND))
+            let file = pb::StoredFile { file, scrubbed_at: (1020 - age) * SECOND, ..Default::default() };
+            round.checks(&file, share, period, Time(1020 * SECOND))
         };
         let mut round = Round::default();
         assert_eq!([10, 60, 110].map(|age| check(&mut round, true, age)), [false, true, true]);
@@ -111,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_due_half_a_period_after_it_was_found_right_or_made() {
+    fn a_file_is_due_at_most_half_a_period_after_it_was_found_right_or_made() {
         let period = Duration::from_secs(100);
         let at = |seconds: u64| Time(seconds * SECOND);
         assert!(!due(at(1000), at(500), period, at(1049)));
@@ -122,6 +124,21 @@ mod tests {
         assert!(
             !overdue(at(1000), at(500), period, at(1100)) && overdue(at(1000), at(500), period, at(1101))
         );
+    }
+
+    #[test]
+    fn files_of_all_ages_wake_the_drives_twice_in_a_period() {
+        let period = Duration::from_secs(100);
+        let mut scrubbed = Vec::from_iter((950..1000).map(|second| Time(second * SECOND)));
+        let mut wakes = std::collections::BTreeMap::new();
+        for second in 1000..1100 {
+            let now = Time(second * SECOND);
+            for at in scrubbed.iter_mut().filter(|at| due(**at, Time(0), period, now)) {
+                *at = now;
+                *wakes.entry(second).or_insert(0) += 1;
+            }
+        }
+        assert_eq!(Vec::from_iter(wakes), [(1000, 50), (1050, 50)]);
     }
 
     #[test]
