@@ -7,10 +7,11 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_backup_core::files::{FILE_BYTES_MAX, Name};
-use eggs_proto::BlockError;
+use eggs_proto::{BlockError, Time};
 use parking_lot::Mutex;
 use rustix::fs::{self as rfs, AtFlags, Dir, Mode, OFlags};
 use rustix::io::Errno;
@@ -23,6 +24,8 @@ use crate::backups::Put;
 pub(super) const BACKUP: &str = "backup";
 /// The name of a file while it is written.
 const UNFINISHED: &str = "unfinished";
+/// File systems round their times, so a change within this time of another may leave the folder's time as it is.
+const TIME_STEP_MAX: Duration = Duration::from_secs(3);
 
 /// What the folder of an open disk holds.
 #[derive(Debug, Default)]
@@ -30,6 +33,39 @@ pub(super) struct Backups {
     /// How many files `bytes` counts. It is locked while the folder changes.
     files: Mutex<usize>,
     bytes: AtomicU64,
+    listed: Mutex<Option<Listed>>,
+}
+
+/// The last listing. The janitor also lists an idle folder, and to read that again could wake the drive.
+#[derive(Debug)]
+struct Listed {
+    version: Version,
+    names: Vec<Name>,
+    /// An open folder keeps its inode in the kernel's memory.
+    _folder: OwnedFd,
+}
+
+/// It changes whenever any program adds or removes a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Version {
+    inode: u64,
+    changed_at: Time,
+}
+
+impl Backups {
+    /// Reads the folder only if it may have changed.
+    fn names(&self, folder: &BackupFolder, now: Time) -> Result<Vec<Name>, StoreError> {
+        let version = folder.version()?;
+        let mut listed = self.listed.lock();
+        if let Some(listed) = listed.as_ref().filter(|listed| listed.version == version) {
+            return Ok(listed.names.clone());
+        }
+        let names = folder.names()?;
+        let is_settled = now.since(version.changed_at) > TIME_STEP_MAX;
+        let kept = is_settled.then(|| folder.folder.try_clone().ok()).flatten();
+        *listed = kept.map(|kept| Listed { version, names: names.clone(), _folder: kept });
+        Ok(names)
+    }
 }
 
 /// The open folder.
@@ -52,6 +88,12 @@ impl BackupFolder {
     /// The files of the disk at `root`, in order. Those with foreign names are left out.
     pub fn list(root: &OwnedFd) -> Result<Vec<Name>, StoreError> {
         BackupFolder::open(root)?.map_or(Ok(Vec::new()), |folder| folder.names())
+    }
+
+    fn version(&self) -> Result<Version, StoreError> {
+        let stat = rfs::fstat(&self.folder).map_err(io_error("look at the directory of backups"))?;
+        let changed = Duration::new(stat.st_ctime as u64, stat.st_ctime_nsec as u32);
+        Ok(Version { inode: stat.st_ino, changed_at: Time::ZERO.saturating_add(changed) })
     }
 
     fn names(&self) -> Result<Vec<Name>, StoreError> {
@@ -142,6 +184,7 @@ impl Store {
     /// Stores a file durably, unless another one has its name.
     pub(crate) fn put_backup(&self, name: Name, bytes: &[u8]) -> Result<Put, StoreError> {
         let mut files = self.backups.files.lock();
+        self.backups.listed.lock().take();
         let folder = self.make_backup_folder()?;
         match folder.read(name) {
             Ok(None) => {}
@@ -172,7 +215,8 @@ impl Store {
     pub(crate) fn list_backups(&self) -> Result<Vec<Name>, StoreError> {
         let mut files = self.backups.files.lock();
         let folder = self.backup_folder()?;
-        let names = folder.as_ref().map_or(Ok(Vec::new()), BackupFolder::names)?;
+        let now = eggs_daemon::clock::wall();
+        let names = folder.as_ref().map_or(Ok(Vec::new()), |folder| self.backups.names(folder, now))?;
         self.still_there()?;
         // The disk was just opened, or people have removed files.
         if *files != names.len() {
@@ -186,6 +230,7 @@ impl Store {
     /// Removes files durably.
     pub(crate) fn delete_backups(&self, names: &[Name]) -> Result<(), StoreError> {
         let mut files = self.backups.files.lock();
+        self.backups.listed.lock().take();
         self.check_writable()?;
         let Some(folder) = self.backup_folder()? else { return Ok(()) };
         for &name in names {
@@ -220,5 +265,34 @@ impl Store {
         // Also if it was there: the attempt that has made it may have ended before this.
         rfs::fsync(&self.root).map_err(io_error("make the directory of backups durable"))?;
         self.backup_folder()?.ok_or_else(|| io_error("open the directory of backups")(Errno::NOENT))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::*;
+
+    #[test]
+    fn a_settled_folder_is_read_again_only_after_a_change() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = BackupFolder { folder: File::open(&directory).unwrap().into(), faults: None };
+        folder.write(Name::Manifest(1), b"").unwrap();
+        let version = folder.version().unwrap();
+        let backups = Backups::default();
+        backups.names(&folder, version.changed_at).unwrap();
+        assert!(backups.listed.lock().is_none());
+
+        backups.names(&folder, Time::MAX).unwrap();
+        // Only an answer from memory has this name.
+        backups.listed.lock().as_mut().unwrap().names.push(Name::Manifest(2));
+        assert_eq!(backups.names(&folder, Time::MAX).unwrap().len(), 2);
+
+        while folder.version().unwrap() == version {
+            folder.write(Name::Manifest(1), b"").unwrap();
+        }
+        fs::remove_file(directory.path().join(Name::Manifest(1).to_string())).unwrap();
+        assert_eq!(backups.names(&folder, Time::MAX).unwrap(), []);
     }
 }

@@ -218,7 +218,11 @@ pub(crate) fn identity(root: &OwnedFd) -> Result<(Identity, Owner, Vec<u8>), Ope
 /// The bytes of the identity file. If that is too long, they are longer than any identity.
 pub(super) fn read_identity(root: &OwnedFd) -> Result<Vec<u8>, Errno> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = rfs::openat(root, IDENTITY_FILE, flags, Mode::empty())?;
+    // Every check reads this file, and a new access time would wake the drive. Only its owner may prevent that.
+    let file = match rfs::openat(root, IDENTITY_FILE, flags | OFlags::NOATIME, Mode::empty()) {
+        Err(Errno::PERM) => rfs::openat(root, IDENTITY_FILE, flags, Mode::empty())?,
+        opened => opened?,
+    };
     let mut bytes = vec![0; IDENTITY_BYTES_MAX + 1];
     let mut length = 0;
     while length < bytes.len() {
