@@ -494,6 +494,7 @@ impl EventLoop {
             .set(self.replicas.state().memory() as f64);
         metrics::gauge!("eggs_consensus_clock_offset_seconds", self.shared.labels.iter())
             .set(self.replicas.clock_offset() as f64 / 1e9);
+        self.space.record_metrics(&self.shared.labels);
     }
 
     // ---- stopping ----

@@ -15,6 +15,8 @@ use eggs_consensus_core::space::Disk;
 use eggs_daemon::directory::free_and_capacity;
 use rustix::fs::{FallocateFlags, fallocate};
 
+use crate::labels::Labels;
+
 #[derive(Debug, Default)]
 pub(crate) struct Space {
     pub(crate) directory: PathBuf,
@@ -22,6 +24,8 @@ pub(crate) struct Space {
     /// Bytes of the ballast, and of the other files, when they were last measured.
     held: AtomicU64,
     stored: AtomicU64,
+    /// How many parts of the state in this directory were found damaged, and are rebuilt.
+    repairs: AtomicU64,
 }
 
 impl Space {
@@ -32,6 +36,18 @@ impl Space {
     /// Whether the store refuses what adds data.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Relaxed)
+    }
+
+    pub(crate) fn count_repair(&self) {
+        self.repairs.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn record_metrics(&self, labels: &Labels) {
+        metrics::counter!("eggs_consensus_state_repairs_total", labels.iter())
+            .absolute(self.repairs.load(Relaxed));
+        let Ok((free, capacity)) = free_and_capacity(&self.directory) else { return };
+        metrics::gauge!("eggs_consensus_disk_available_bytes", labels.iter()).set(free as f64);
+        metrics::gauge!("eggs_consensus_disk_capacity_bytes", labels.iter()).set(capacity as f64);
     }
 
     /// Asks for the free space, which takes microseconds, and gives up the ballast if there is too little.

@@ -14,6 +14,7 @@ use crate::space::{Space, bytes_below};
 pub(crate) fn put_aside(space: &Space, damaged: &Path) -> Result<(), StorageError> {
     /// Workers may find several parts damaged at once.
     static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    space.count_repair();
     let _moving = ONE_AT_A_TIME.lock();
     let directory = &space.directory;
     for former in put_aside_before(directory).map_err(|error| io_failed(directory, &error))? {

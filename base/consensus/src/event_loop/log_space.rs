@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use eggs_consensus_core::space::{Freeing, Remedy};
 
+use crate::labels::Labels;
 use crate::open::FileReplicas;
 use crate::space::{Space, bytes_below};
 use crate::state_files;
@@ -86,6 +87,10 @@ impl LogSpace {
 
     pub(crate) fn directory(&self) -> &Path {
         &self.space.directory
+    }
+
+    pub(crate) fn record_metrics(&self, labels: &Labels) {
+        self.space.record_metrics(labels);
     }
 
     /// When [`LogSpace::look`] has something to do without a turn. The monotonic time of the replicas counts from `started`.

@@ -26,6 +26,7 @@ pub(super) fn check(stored: &Stored, files: &[u32]) -> Result<Option<AppliedRow>
         Err(error) if is_refusal(&error.to_string()) || stored.common.is_closing() => return Err(error),
         Err(error) => {
             tracing::warn!(%error, "the state of a group is damaged: rebuilding it from its snapshot and log");
+            stored.common.space.count_repair();
             None
         }
     };

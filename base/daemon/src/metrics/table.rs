@@ -87,6 +87,12 @@ sections! {
             "Commands that were proposed and are not applied yet";
         Gauge "eggs_consensus_state_memory_bytes" ["host", "kind", "store"] "bytes":
             "Memory of cached rows, and of changes that are not written yet";
+        Counter "eggs_consensus_state_repairs_total" ["host", "kind", "store"] "repairs":
+            "Damaged parts of the state that were dropped, to be rebuilt from snapshots and log. Unless the power was cut, suspect the disk";
+        Gauge "eggs_consensus_disk_available_bytes" ["host", "kind", "store"] "bytes":
+            "Free space of the file system with this store, without the store's ballast";
+        Gauge "eggs_consensus_disk_capacity_bytes" ["host", "kind", "store"] "bytes":
+            "Size of the file system with this store";
         Counter "eggs_consensus_busy_total" ["host", "kind", "store"] "requests":
             "Requests that were refused because a queue was full; clients repeat them";
         Counter "eggs_consensus_snapshots_sent_total" ["host", "kind", "store"] "snapshots":
