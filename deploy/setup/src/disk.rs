@@ -183,8 +183,9 @@ impl DiskChange {
 impl Setup<'_> {
     async fn disks_as_they_are(&self) -> Result<DiskChange> {
         let all = [Settings::read(Service::Host)?, Settings::read(Service::Blockd)?];
-        let none =
-            || Error::Refused("this machine has no disks in /etc/eggsfs: run this on a host".to_owned());
+        let why = "this machine has no disks in /etc/eggsfs: run this on a host. If `eggsctl up` runs here, stop it, and name the new \
+                   disk at its start: `eggsctl up --disk PATH`";
+        let none = || Error::Refused(why.to_owned());
         let settings =
             all.into_iter().find(|settings| !settings.texts("disk").is_empty()).ok_or_else(none)?;
         let keys: &[&str] =
