@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use eggs_proto::ClusterId;
+use eggs_proto::{BlockServiceId, ClusterId};
 
 use crate::copies;
 use crate::error::{StartError, refused};
@@ -29,13 +29,13 @@ pub fn write_restored(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Res
         // A default folder keeps its number, and the next start finds the gaps as it finds any lost disk.
         match folders.iter().position(|folder| *folder == site.real) {
             Some(n) => layout.disks = layout.disks.max(n + 1),
-            None => others.push(Named::found(&site, disk, State::Present)),
+            None => {
+                let number = (0..DISKS_MAX).find(|&n| layout.domain(n) == disk.domain);
+                others.push((number, Named::found(&site, disk, State::Present)));
+            }
         }
     }
-    for named in others {
-        layout.named.insert(layout.disks, named);
-        layout.disks += 1;
-    }
+    add_named(&mut layout, others);
     if layout.disks > DISKS_MAX {
         return Err(refused(&data, format!("a cluster in one process has at most {DISKS_MAX} disks")));
     }
@@ -49,4 +49,33 @@ pub fn write_restored(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Res
     layout.manifest(free).write(&data).map_err(io_error)?;
     layout.leave_notes();
     Ok(eggs_daemon::directory::label(&data, "embedded", cluster)?)
+}
+
+/// Gives each disk the number with which it was formatted, if it has one and that is unused. Otherwise a survivor would get the name of a
+/// dead disk, which the cluster still lists.
+fn add_named(layout: &mut Layout, mut disks: Vec<(Option<usize>, Named)>) {
+    disks.sort_by_key(|(number, _)| *number);
+    let mut unnumbered = Vec::new();
+    for (number, named) in disks {
+        let Some(number) = number.filter(|&number| number >= layout.disks) else {
+            unnumbered.push(named);
+            continue;
+        };
+        // A number without a row would be a default folder.
+        for gap in layout.disks..number {
+            let retired = Named {
+                path: layout.place(gap),
+                id: BlockServiceId(0),
+                state: State::Retired,
+                ..named.clone()
+            };
+            layout.named.insert(gap, retired);
+        }
+        layout.named.insert(number, named);
+        layout.disks = number + 1;
+    }
+    for named in unnumbered {
+        layout.named.insert(layout.disks, named);
+        layout.disks += 1;
+    }
 }

@@ -163,3 +163,29 @@ fn without_metadata_up_prints_the_command_that_restores_it() {
     let new = root.join("new");
     refused(&root, &new, &flags(&disks), &["does not exist", &command(&new)]);
 }
+
+#[test]
+fn disks_keep_their_names_in_a_restore() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let disks = ["a", "b", "c"].map(|name| folder.path().join(name));
+    let up = Up::start_with(&data, &flags(&disks));
+    up.ctl().back_up();
+    up.stop();
+    remove_folder(&data);
+    remove_folder(&disks[0]);
+    let restore = ["restore", text(&disks[2]), text(&disks[1]), "--yes", "--data", text(&data)];
+    drop(run(program("eggsctl").args(restore), b"", TOO_LONG).code(0));
+
+    Up::start(&data).stop();
+    let up = Up::start(&data);
+    id_at(&up, &disks[1]);
+    let listed = up.ctl().ok("disk ls --json").json();
+    let listed = listed.as_array().unwrap();
+    assert_eq!(listed.len(), 3);
+    for (path, name) in disks.iter().zip(["disk-00", "disk-01", "disk-02"]) {
+        let disk = listed.iter().find(|disk| disk["path"] == text(path));
+        assert_eq!(disk.unwrap()["failure_domain"], name);
+    }
+    up.stop();
+}
