@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::error::nonsense;
 pub use self::error::{JoinError, RegistryCallError};
-pub use self::remembered::with_remembered;
+pub use self::remembered::{remembering, with_remembered};
 use self::replicas::Replicas;
 pub use self::replicas::greet;
 pub use self::watch::{MapWatch, same_groups, same_members};

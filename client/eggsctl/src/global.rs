@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use eggs_client::Login;
+use eggs_daemon::registry::with_remembered;
 use eggs_trees::times;
 
 use crate::failure::{Failure, Outcome};
@@ -56,7 +57,10 @@ impl Global {
         }
         // If the login cannot be read, connecting says why.
         let login = Login::find().ok().flatten().filter(|login| !login.addresses.is_empty());
-        login.map_or_else(|| vec![eggs_client::DEFAULT_SHUCKLE.to_owned()], |login| login.addresses)
+        login.map_or_else(
+            || vec![eggs_client::DEFAULT_SHUCKLE.to_owned()],
+            |login| with_remembered(&login.addresses),
+        )
     }
 
     /// How long one operation is tried.

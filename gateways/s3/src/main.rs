@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use eggs_client::{Client, ClusterSecret, Login};
+use eggs_daemon::registry::{remembering, with_remembered};
 use eggs_daemon::{CancellationToken, Secret, metrics, server, systemd};
 use eggs_s3::Gateway;
 use eggs_s3::args::GatewayArgs;
@@ -20,11 +21,15 @@ async fn serve(args: GatewayArgs, stop: CancellationToken) -> anyhow::Result<()>
     let gateway = Gateway::bind(args.common.listen, &args.settings).await?;
     let builder = match (&args.login_file, &args.secret_file) {
         // The login wins, because hosts often have `EGGS_SECRET_FILE` set for other programs.
-        (Some(file), _) => Client::builder().login(Login::load(file)?),
+        (Some(file), _) => {
+            let mut login = Login::load(file)?;
+            login.addresses = with_remembered(&login.addresses);
+            Client::builder().login(login)
+        }
         (None, Some(file)) => {
             let secret = Secret::load(file)?;
             let secret = ClusterSecret::new(secret.to_bytes()).closed(secret.gate().is_closed());
-            Client::builder().addresses(&args.shuckle).secret(secret)
+            Client::builder().addresses(with_remembered(&args.shuckle)).secret(secret)
         }
         (None, None) => anyhow::bail!(
             "either --login-file or --secret-file is needed; `eggsctl user add NAME --gateway` makes a login"
@@ -42,7 +47,7 @@ async fn serve(args: GatewayArgs, stop: CancellationToken) -> anyhow::Result<()>
     if let Some(client) = stop.run_until_cancelled(eggs_s3::join(builder)).await.transpose()? {
         is_ready.store(true, Ordering::Relaxed);
         tracing::info!(address = %gateway.address(), metrics = %watched_at, version = eggs_daemon::VERSION, "ready");
-        gateway.serve(client, stop).await;
+        remembering(|| client.cluster_map(), gateway.serve(client.clone(), stop)).await;
     }
     Ok(watched.await?)
 }

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use eggs_proto::{GroupId, pb};
 use parking_lot::Mutex;
@@ -14,6 +15,8 @@ use crate::args::advertised_address;
 const VARIABLE: &str = "EGGS_REGISTRIES_FILE";
 /// The five replicas that the registry has at most, and some hosts to which they may move.
 const ADDRESSES_MAX: usize = 8;
+/// How often a program that watches no map asks for one.
+const ASK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What this process has last tried to write.
 static WRITTEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -31,6 +34,26 @@ fn with_file(given: &[String], path: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let remembered = text.lines().take(ADDRESSES_MAX).filter_map(|line| advertised_address(line).ok());
     given.iter().cloned().chain(remembered.filter(|address| !given.contains(address))).collect()
+}
+
+/// Keeps the file current while `work` runs. This is for gateways and caches, whose units cannot write the file of their login.
+pub async fn remembering<T, E, F>(map: impl Fn() -> F, work: impl Future<Output = T>) -> T
+where
+    F: Future<Output = Result<pb::ClusterMapReply, E>>,
+{
+    let asking = async {
+        while file().is_some() {
+            if let Ok(map) = map().await {
+                remember(&map);
+            }
+            tokio::time::sleep(ASK_INTERVAL).await;
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        done = work => done,
+        never = asking => never,
+    }
 }
 
 pub(super) fn remember(map: &pb::ClusterMapReply) {

@@ -87,13 +87,9 @@ impl Serve {
             let _ = out.line(format_args!("serving the cache at {bound}")).and_then(|()| out.flush());
             eggs_daemon::systemd::ready();
         };
-        Ok(eggs_cache::serve(
-            eggs_cache::Config { client, own, for_peers, host, advertised },
-            listener,
-            &stop,
-            &ready,
-        )
-        .await?)
+        let config = eggs_cache::Config { client: client.clone(), own, for_peers, host, advertised };
+        let serving = eggs_cache::serve(config, listener, &stop, &ready);
+        Ok(eggs_daemon::registry::remembering(|| client.cluster_map(), serving).await?)
     }
 }
 
