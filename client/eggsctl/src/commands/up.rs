@@ -159,6 +159,7 @@ impl Up {
         held.go_on_in(&log).about(data.display())?;
         let pid_file = PidFile::create(&data).about(data.display())?;
         warn_of_disks(&cluster);
+        note_s3(&data, self.s3);
         let s3 = gateway
             .as_ref()
             .map(|gateway| format!("{}://{}/", gateway.scheme(), reachable(gateway.address())));
@@ -353,6 +354,25 @@ fn warn_of_disks(cluster: &Cluster) {
         count(cluster.disks() as u64, "disk", "disks"),
         eggs_proto::policy::DEFAULT_MIRROR_BYTES >> 10,
     );
+}
+
+/// Records that this start serves S3, or warns if only an earlier one did. The address alone must not start a gateway, which would lack its
+/// certificate and its other settings.
+fn note_s3(data: &Path, s3: Option<SocketAddr>) {
+    let note = data.join("s3-address");
+    let earlier = std::fs::read_to_string(&note).ok().and_then(|text| text.trim().parse::<SocketAddr>().ok());
+    match (s3, earlier) {
+        (Some(address), _) if s3 != earlier => {
+            if let Err(error) = std::fs::write(&note, format!("{address}\n")) {
+                tracing::warn!(%error, file = %note.display(), "cannot note the address of S3");
+            }
+        }
+        (None, Some(address)) => eprintln!(
+            "eggsctl: up: S3 is off, but an earlier start had --s3 {address}: give that at every start, or delete {} to end this warning",
+            note.display()
+        ),
+        _ => {}
+    }
 }
 
 fn advertised(text: &str) -> Result<(String, Option<u16>), String> {

@@ -189,3 +189,13 @@ fn disks_keep_their_names_in_a_restore() {
     }
     up.stop();
 }
+
+#[test]
+fn a_start_that_drops_s3_says_so() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    Up::start_with(&data, &["--s3", "127.0.0.1:0"]).stop();
+    let _detached = Detached(&data);
+    let said = up_in(folder.path(), &data, &["--detach"]).code(0).stderr;
+    assert!(said.contains("S3 is off, but an earlier start had --s3 127.0.0.1:0"), "{said}");
+}
