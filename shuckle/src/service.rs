@@ -169,6 +169,8 @@ pub struct Service {
     closed: bool,
     directory: String,
     failed: Arc<AtomicBool>,
+    /// [`Config::patience`] for its next leadership.
+    patience: Arc<Mutex<Duration>>,
 }
 
 impl Service {
@@ -186,7 +188,10 @@ impl Service {
             peers.connect(&secret);
             let stopwatch = Stopwatch::start();
             let (patience, replace_after) = (config.patience, config.replace_after);
-            let begin = move || Health::new(stopwatch.now(), patience).with_replace_after(replace_after);
+            let next_patience = Arc::new(Mutex::new(patience));
+            let current = Arc::clone(&next_patience);
+            let begin =
+                move || Health::new(stopwatch.now(), *current.lock()).with_replace_after(replace_after);
             let health = Arc::new(Mutex::new(begin()));
             let heard = Arc::clone(&health);
             let on_event = move |event| {
@@ -223,6 +228,7 @@ impl Service {
                 closed: config.closed,
                 directory: config.directory.display().to_string(),
                 failed: Arc::default(),
+                patience: next_patience,
             };
             service.begin().await?;
             Ok(service)
@@ -342,6 +348,16 @@ impl Service {
     /// The cluster, once it is known. That is at once if it was founded here or known before.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.registry.cluster()
+    }
+
+    /// The stores of the cluster, as this registry last knew them. It asks no other host.
+    pub fn known_stores(&self) -> BoxFuture<'_, Vec<pb::StoreInfo>> {
+        Box::pin(async move { self.registry.last_map().await.unwrap_or_default().stores })
+    }
+
+    /// Call this when the process no longer holds the whole cluster. A new leader then waits for heartbeats before it misses a host.
+    pub fn expect_other_hosts(&self) {
+        *self.patience.lock() = Config::PATIENCE;
     }
 
     /// Answers requests of callers in the same process.

@@ -4,7 +4,7 @@ mod short_help;
 
 use std::ffi::OsString;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use eggs_daemon::config::{self, ConfigError};
 use futures_util::future::LocalBoxFuture;
 
@@ -54,7 +54,12 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, ConfigError> {
         let more = config::as_arguments(command, given, prefix, &|name| std::env::var_os(name))?;
         arguments.splice(at + 2..at + 2, more);
     }
-    Ok(Cli::parse_from(arguments))
+    let given = all.get_matches_from(arguments);
+    let mut cli = Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
+    if let (Command::Up(up), Some(given)) = (&mut cli.command, given.subcommand_matches(name)) {
+        up.note_defaults(given);
+    }
+    Ok(cli)
 }
 
 macro_rules! commands {

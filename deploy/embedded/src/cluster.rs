@@ -16,6 +16,7 @@ use futures_util::future::{join_all, select_all};
 use tokio::net::TcpListener;
 
 use crate::error::{StartError, refused};
+use crate::grown::{Grown, is_grown};
 use crate::host::RunningHost;
 use crate::hosts::Hosts;
 use crate::layout::Layout;
@@ -80,6 +81,8 @@ pub struct Cluster {
     id: ClusterId,
     is_new: bool,
     is_ready: bool,
+    /// As [`Cluster::awaited`].
+    awaited: Option<String>,
     took: Duration,
     common: Hosts,
     /// `None`: stopped by [`Cluster::stop_host`].
@@ -131,6 +134,7 @@ impl Cluster {
             let addresses: Result<Vec<SocketAddr>, _> =
                 listeners.iter().map(TcpListener::local_addr).collect();
             let addresses = addresses.map_err(io_error)?;
+            let grown = Grown::read(&data)?;
             let common = Hosts {
                 layout,
                 secret,
@@ -138,7 +142,11 @@ impl Cluster {
                 read_lease: config.read_lease,
                 janitor: config.janitor,
                 more,
+                others: grown.as_ref().map(|grown| grown.others.clone()).unwrap_or_default(),
             };
+            if let Some(grown) = grown {
+                grown.check_reachable(&data, &common.shuckles()[0])?;
+            }
             let layout = common.layout.clone();
             let opened = Cluster::open(common, listeners, directory).await;
             let mut cluster = opened.map_err(|error| loss::explain(&layout, error))?;
@@ -177,7 +185,7 @@ impl Cluster {
                     Some(shuckle) => shuckle,
                     None => common.open_shuckle(number, false).await?,
                 };
-                RunningHost::start(&common.parts(number), id, shuckle, listener).await
+                common.start(number, id, shuckle, listener).await
             }
         });
         let mut hosts = Vec::new();
@@ -193,6 +201,7 @@ impl Cluster {
             id,
             is_new,
             is_ready: false,
+            awaited: None,
             took: Duration::ZERO,
             common,
             hosts,
@@ -405,7 +414,7 @@ impl Cluster {
         let listener = server::bind(address).await?;
         let number = u32::try_from(host).unwrap_or_default();
         let shuckle = self.common.open_shuckle(number, false).await?;
-        *place = Some(RunningHost::start(&self.common.parts(number), self.id, shuckle, listener).await?);
+        *place = Some(self.common.start(number, self.id, shuckle, listener).await?);
         Ok(())
     }
 
@@ -414,7 +423,8 @@ impl Cluster {
         Box::pin(async move {
             self.take_notes().await;
             self.stop.cancel();
-            join_all(self.hosts.into_iter().flatten().map(|host| host.stop(false))).await;
+            let others_go_on = is_grown(self.data());
+            join_all(self.hosts.into_iter().flatten().map(|host| host.stop(others_go_on))).await;
         })
     }
 }

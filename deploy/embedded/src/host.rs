@@ -15,6 +15,7 @@ use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::error::StartError;
+use crate::grown::Grown;
 use crate::readyz::Judge;
 
 /// How long requests in flight have for their answers once all hosts are told to stop: after it nobody is left who
@@ -115,6 +116,15 @@ impl RunningHost {
         host.run(parts, cluster);
         host.judge_readiness(judge, parts.clone(), cluster);
         Ok(host)
+    }
+
+    /// Records in `data` which hosts join this one.
+    pub fn follow_others(&mut self, grown: Grown, data: PathBuf) {
+        let (shuckle, stop) = (Arc::clone(&self.shuckle), self.stop.clone());
+        self.tasks.spawn(async move {
+            stop.run_until_cancelled(grown.follow(data, &shuckle)).await;
+            Ok(())
+        });
     }
 
     fn judge_readiness(&mut self, judge: Judge, parts: Parts, cluster: ClusterId) {

@@ -4,11 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use eggs_daemon::{Secret, peer_user};
+use eggs_proto::ClusterId;
 use eggs_proto::address::is_loopback;
+use tokio::net::TcpListener;
 
 use crate::cluster::More;
 use crate::error::StartError;
-use crate::host::Parts;
+use crate::grown::Grown;
+use crate::host::{Parts, RunningHost};
 use crate::layout::Layout;
 
 /// The rate at which snapshots are sent to replicas that are new or far behind.
@@ -23,10 +26,12 @@ pub(crate) struct Hosts {
     pub read_lease: bool,
     pub janitor: Option<eggs_janitor::Settings>,
     pub more: More,
+    /// The registries of hosts in other processes, as far as they were known at the start.
+    pub others: Vec<String>,
 }
 
 impl Hosts {
-    /// Where others reach each host.
+    /// Where each host is reached, those of this process first.
     pub fn shuckles(&self) -> Vec<String> {
         let advertised = |(n, address): (u16, &SocketAddr)| match &self.more.advertise {
             Some((host, port)) => {
@@ -34,7 +39,7 @@ impl Hosts {
             }
             None => address.to_string(),
         };
-        (0..).zip(&self.addresses).map(advertised).collect()
+        (0..).zip(&self.addresses).map(advertised).chain(self.others.iter().cloned()).collect()
     }
 
     pub fn parts(&self, host: u32) -> Parts {
@@ -50,6 +55,24 @@ impl Hosts {
             buckets: self.more.buckets.clone(),
             janitor: self.janitor.clone(),
         }
+    }
+
+    /// Opens the rest of a host, and serves.
+    pub async fn start(
+        &self,
+        host: u32,
+        cluster: ClusterId,
+        shuckle: eggs_shuckle::Service,
+        listener: TcpListener,
+    ) -> Result<RunningHost, StartError> {
+        let parts = self.parts(host);
+        let mut running = RunningHost::start(&parts, cluster, shuckle, listener).await?;
+        if self.layout.hosts == 1 {
+            let grown =
+                Grown { listen: self.addresses[0], advertise: parts.advertised, others: self.others.clone() };
+            running.follow_others(grown, parts.folder);
+        }
+        Ok(running)
     }
 
     /// Whether the cluster is closed without being told to: only programs of this machine can reach it, and the kernel says which of
@@ -71,8 +94,8 @@ impl Hosts {
             peers: if founds { Vec::new() } else { self.shuckles() },
             // A restored cluster has one host, whatever number it was created with.
             replicas: if self.layout.is_restored { 0 } else { self.layout.hosts },
-            // All hosts are in this process, so a silent one has stopped. It may come back on another port.
-            patience: Duration::ZERO,
+            // If all hosts are in this process, a silent one has stopped. It may come back on another port.
+            patience: if self.others.is_empty() { Duration::ZERO } else { eggs_shuckle::Config::PATIENCE },
             closed: founds && (self.more.closed || self.founds_closed()),
             ..self.parts(host).shuckle()
         };

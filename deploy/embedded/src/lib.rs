@@ -9,6 +9,7 @@
 //! ```text
 //! DIR/FORMAT LOCK     what it is, and who has it open
 //! DIR/cluster.toml    how many hosts and disks it has; written once all of it exists
+//! DIR/grown.toml      its address and those of other hosts, once such have joined
 //! DIR/eggsctl.pid     the process that runs it, if that has made a `PidFile`
 //! DIR/secret          the cluster secret
 //!
@@ -30,6 +31,7 @@
 mod cluster;
 mod copies;
 mod error;
+mod grown;
 mod host;
 mod hosts;
 mod last_host;
@@ -52,6 +54,7 @@ pub use cluster::{Cluster, Config, More};
 pub use eggs_blockd::args::{IndexArgs, bucket, open_buckets};
 pub use eggs_janitor::Settings as JanitorSettings;
 pub use error::StartError;
+pub use grown::Grown;
 pub use last_host::{Fates, LastHost, LastHostError};
 pub use locate::{data_of, default_data, load_secret};
 pub use manifest::DISKS_MAX;

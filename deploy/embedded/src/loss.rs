@@ -12,7 +12,7 @@ use crate::error::{StartError, refused};
 use crate::layout::Layout;
 use crate::stores::Lost;
 use crate::survey::{Disk, Site, resolve, survey};
-use crate::{copies, locate, stores};
+use crate::{copies, grown, locate, stores};
 
 /// The folder in which `eggsctl restore` works until it has finished.
 const RESTORING: &str = "restoring";
@@ -131,6 +131,10 @@ fn elsewhere(data: &Path, sites: &[Site]) -> Option<StartError> {
 
 /// `sites` is not empty, and has only disks.
 fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
+    let of_others = match grown::is_grown(data) {
+        true => " If the other hosts have it, run `eggsctl host replace host-1` here (docs/operate/grow.md).",
+        false => "",
+    };
     let has_backup = sites.iter().filter_map(Site::disk).any(|disk| disk.has_backup);
     let how = match has_backup {
         true => "Else restore it from the backup on the disks",
@@ -143,7 +147,7 @@ fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
     let (what, first) = (&lost.what, String::from_iter(lost.left.iter().map(aside)));
     let why = format!(
         "the disks belong to a cluster whose metadata is not here: {what}. No new cluster was created. If the metadata is only \
-         not mounted, or elsewhere, start with it. {how}: {first}eggsctl restore {paths} --data {}",
+         not mounted, or elsewhere, start with it.{of_others} {how}: {first}eggsctl restore {paths} --data {}",
         word(data)
     );
     refused(data, why)

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use eggs_proto::{BlockServiceId, ClusterId};
 
-use crate::copies;
 use crate::error::{StartError, refused};
 use crate::layout::Layout;
 use crate::manifest::{DISKS_MAX, disks_default};
 use crate::named::{Named, State};
 use crate::plan::absolute;
 use crate::survey::{resolve, survey};
+use crate::{copies, grown};
 
 /// Writes `cluster.toml` and, last, `FORMAT` for a cluster of one host whose stores and secret are in `data`. A start then serves
 /// `disks`, which may be anywhere. Without disks, the start makes the default folders. This call can be repeated, and takes no lock.
@@ -46,6 +46,7 @@ pub fn write_restored(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Res
     }
     let io_error = |error| StartError::Io { path: data.clone(), error };
     copies::remove(&data).map_err(io_error)?;
+    grown::remove(&data).map_err(io_error)?;
     layout.manifest(free).write(&data).map_err(io_error)?;
     layout.leave_notes();
     Ok(eggs_daemon::directory::label(&data, "embedded", cluster)?)

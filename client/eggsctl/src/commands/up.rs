@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args};
 use eggs_daemon::memory::MetadataArgs;
-use eggs_embedded::{Cluster, Config, DiskPath, IndexArgs, JanitorSettings, PidFile};
+use eggs_embedded::{Cluster, Config, DiskPath, Grown, IndexArgs, JanitorSettings, PidFile};
 use eggs_proto::BlockServiceId;
 use eggs_s3::Gateway;
 use eggs_trees::About;
@@ -47,7 +48,7 @@ pub struct Up {
     #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory, created if missing [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
     data: Option<PathBuf>,
 
-    /// Address and port to listen on; port 0 picks a free one
+    /// Address and port to listen on; port 0 picks a free one. Once other hosts have joined, this and --advertise are remembered
     #[arg(long, env = "EGGS_LISTEN", value_name = "ADDR:PORT", default_value = "127.0.0.1:5000", value_parser = eggs_daemon::args::listen_address)]
     listen: SocketAddr,
 
@@ -118,6 +119,10 @@ pub struct Up {
     /// The background process of --detach
     #[arg(long, hide = true, conflicts_with = "detach")]
     background: bool,
+
+    /// No flag, variable or file has given `--listen`.
+    #[arg(skip)]
+    has_default_listen: bool,
 }
 
 /// One `--disk`.
@@ -133,8 +138,24 @@ impl Up {
         !self.background
     }
 
-    pub async fn run(self, context: &Context) -> Outcome {
+    /// Learns which of its values are only defaults.
+    pub fn note_defaults(&mut self, given: &ArgMatches) {
+        self.has_default_listen = given.value_source("listen") == Some(ValueSource::DefaultValue);
+    }
+
+    /// A cluster that other hosts have joined keeps its address, unless another one is given.
+    fn keep_address(&mut self, data: &Path) -> Outcome {
+        let grown = Grown::read(data).map_err(|error| Failure::refused("", error))?;
+        if let Some(grown) = grown.filter(|_| self.has_default_listen) {
+            self.listen = grown.listen;
+            self.advertise = self.advertise.take().or_else(|| advertised(&grown.advertise).ok());
+        }
+        Ok(())
+    }
+
+    pub async fn run(mut self, context: &Context) -> Outcome {
         let data = data_directory(self.data.as_deref())?;
+        self.keep_address(&data)?;
         let stop = eggs_daemon::signal::shutdown().about("signals")?;
         if self.detach {
             return self.detached(context, &data, stop).await;
@@ -171,6 +192,9 @@ impl Up {
             }
             cluster.stop().await;
             return Err(failure);
+        }
+        if let Some(what) = cluster.awaited() {
+            eprintln!("eggsctl: up: this host runs, but the cluster still waits for its other hosts: {what}");
         }
         let seconds = started.elapsed().as_secs_f64();
         let is_open = cluster.is_open();

@@ -9,10 +9,13 @@ use eggs_proto::pb;
 
 use super::{Cluster, LOOK_INTERVAL, READY_MAX};
 use crate::error::StartError;
+use crate::grown::is_grown;
 use crate::host::RunningHost;
 
 /// Between two looks at whether the shards are checked, which may take minutes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a start waits for hosts in other processes.
+const OTHERS_MAX: Duration = Duration::from_secs(10);
 /// Each shard, the coordinator, the registry.
 const GROUPS: usize = SHARDS as usize + 2;
 
@@ -20,6 +23,11 @@ impl Cluster {
     /// How many replicas of shards are still being checked after the start.
     pub fn unchecked(&self) -> usize {
         self.hosts.iter().flatten().map(RunningHost::unchecked).sum()
+    }
+
+    /// For people: what was missing when [`Cluster::ready`] stopped waiting for hosts in other processes.
+    pub fn awaited(&self) -> Option<&str> {
+        self.awaited.as_deref()
     }
 
     /// Waits until the shards are checked, however long that takes, and everything serves. It can be cancelled and called again.
@@ -34,10 +42,17 @@ impl Cluster {
                 }
             }
             if !self.is_ready {
-                self.wait_until_ready().await?;
-                // New shards begin at level 0, where they keep no past and refuse later features.
-                for host in self.hosts.iter().flatten() {
-                    host.raise_levels().await;
+                let limit = if self.common.others.is_empty() { READY_MAX } else { OTHERS_MAX };
+                match self.wait_until_ready(limit).await {
+                    // After a power cut this host may be the first one back, and the next one needs it for a quorum.
+                    Err(StartError::NotReady { what }) if is_grown(self.data()) => self.awaited = Some(what),
+                    Err(error) => return Err(error),
+                    // New shards begin at level 0, where they keep no past and refuse later features.
+                    Ok(()) => {
+                        for host in self.hosts.iter().flatten() {
+                            host.raise_levels().await;
+                        }
+                    }
                 }
                 self.is_ready = true;
                 self.take_notes().await;
@@ -47,7 +62,7 @@ impl Cluster {
     }
 
     /// Until shuckle knows of everything: every group is led and has its replicas, every disk that was opened.
-    async fn wait_until_ready(&mut self) -> Result<(), StartError> {
+    async fn wait_until_ready(&mut self, limit: Duration) -> Result<(), StartError> {
         let addresses = self.common.shuckles();
         let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
         let buckets =
@@ -55,7 +70,7 @@ impl Cluster {
         let (id, secret, stop) = (self.id, self.common.secret.clone(), self.stop.clone());
         let ready = async move {
             let registry = Registry::join(&addresses, Some(secret), Some(id), &stop).await?;
-            let deadline = Instant::now() + READY_MAX;
+            let deadline = Instant::now() + limit;
             loop {
                 let missing = match registry.map(false).await {
                     Ok(map) => missing(&map, disks, &buckets),
@@ -70,7 +85,7 @@ impl Cluster {
             }
         };
         tokio::select! {
-            ready = tokio::time::timeout(READY_MAX * 2, ready) => {
+            ready = tokio::time::timeout(limit * 2, ready) => {
                 ready.unwrap_or_else(|_| Err(StartError::NotReady { what: "the registry does not answer".to_owned() }))
             }
             failure = self.failed() => Err(failure),
