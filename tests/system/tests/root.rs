@@ -9,6 +9,7 @@ mod cuts;
 pub mod encrypted;
 mod full_disk;
 mod heavy_crash;
+mod idle_drives;
 mod limits;
 mod manual;
 mod monitoring;

@@ -78,6 +78,7 @@ pub const OF_SUITE: &[Need] = &[
                 mount -t overlay -o lowerdir=/etc,upperdir=upper,workdir=work probe merged",
         tests: &["^root::(containers|mount::overlay|setup)::"],
     },
+    Need { what: "strace", probe: "strace --quiet=exit true", tests: &["^root::idle_drives::"] },
     Need {
         what: "Linux 6.16",
         probe: "{ echo 6.16; uname -r; } | sort --version-sort --check",

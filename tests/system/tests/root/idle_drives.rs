@@ -1,0 +1,42 @@
+//! An idle cluster lets its drives sleep. strace counts, because a library may sync without any metric.
+
+use std::fs;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use eggs_tests::{Process, TOO_LONG, Up, bytes, scratch, until};
+
+/// Longer than the interval of backups, and than those of the state.
+const REST: Duration = Duration::from_secs(11);
+const CALLS: &str = "--trace=fsync,fdatasync,syncfs,sync_file_range,pwrite64,pwritev,fallocate,ftruncate";
+
+#[test]
+fn an_idle_cluster_neither_writes_nor_flushes() {
+    let folder = scratch();
+    let trace = folder.path().join("trace");
+    let up = Up::start(&folder.path().join("data"));
+    let mut command = Command::new("strace");
+    command
+        .args(["-f", "-y", "--quiet=exit", "--signal=none", CALLS, "-p", &up.id().to_string(), "-o"])
+        .arg(&trace);
+    let mut strace = Process::spawn("strace", &mut command);
+    strace.wait_for("its start", TOO_LONG, |line| line.contains("attached").then_some(()));
+    up.ctl().run_with(["put", "-", "/f"], &bytes(300_000, 1)).ok();
+    up.ctl().back_up();
+
+    let mut calls = String::new();
+    let mut called_at = Instant::now();
+    until("the drives rest", TOO_LONG, || {
+        let found = fs::read_to_string(&trace).unwrap();
+        if found != calls {
+            calls = found;
+            called_at = Instant::now();
+        }
+        (called_at.elapsed() > REST).then_some(())
+    });
+    for written in ["/segments/", "/backup/", "/sled/db"] {
+        assert!(calls.contains(written), "{written}: {calls}");
+    }
+    strace.kill();
+    up.stop();
+}
