@@ -1,18 +1,22 @@
-//! The manual's page about three hosts, with each example on the hosts that it names.
+//! The manual's pages about three hosts, with each example on the hosts that it names.
 
 use std::collections::BTreeMap;
 
-use eggs_tests::manual::examples;
+use eggs_tests::manual::{Example, examples};
+use eggs_tests::{TOO_LONG, until};
 
-use super::Site;
+use super::{Machine, Site};
 
-#[test]
-fn three_hosts() {
-    let site = Site::new();
+type Machines = BTreeMap<&'static str, Machine>;
+
+fn machines(site: &Site) -> Machines {
     let names = [("eggs1", 1), ("eggs2", 2), ("eggs3", 3)];
-    let machines = BTreeMap::from(names.map(|(name, number)| (name, site.machine(name, number))));
+    BTreeMap::from(names.map(|(name, number)| (name, site.machine(name, number))))
+}
+
+fn follow(machines: &Machines, examples: Vec<Example>) {
     let mut invitations: Vec<String> = Vec::new();
-    for example in examples("docs/start/three-hosts.md") {
+    for example in examples {
         assert!(!example.hosts.is_empty(), "{example}\nnames no host");
         for host in &example.hosts {
             // The machines share the root directory, but each has its own /srv.
@@ -27,5 +31,42 @@ fn three_hosts() {
             invitations.extend(printed.map(str::to_owned));
         }
     }
+}
+
+#[test]
+fn three_hosts() {
+    let site = Site::new();
+    let machines = machines(&site);
+    follow(&machines, examples("docs/start/three-hosts.md"));
     machines["eggs2"].ok("eggsctl verify /numbers /more");
+}
+
+#[test]
+fn grow() {
+    let site = Site::new();
+    let machines = machines(&site);
+    for machine in machines.values() {
+        machine.ok("echo 10.77.0.1 eggs1 >> /etc/hosts");
+    }
+    let [first, second, third] = ["eggs1", "eggs2", "eggs3"].map(|name| &machines[name]);
+    let disks = String::from_iter((0..6).map(|n| format!(" --disk /srv/{n}")));
+    first.ok(&format!("eggsctl up -d {disks}"));
+    let sum = first.store();
+    follow(&machines, examples("docs/operate/grow.md"));
+
+    // After a power cut, the first host is back before the others.
+    first.ok("eggsctl down");
+    second.ok("systemctl stop eggsfs.target");
+    third.ok("systemctl stop eggsfs.target");
+    first.refused("eggsctl up -d --listen 127.0.0.1:5000", "--listen 0.0.0.0:5000 --advertise eggs1:5000");
+    assert!(first.ok("eggsctl up -d 2>&1").contains("still waits for its other hosts"));
+    second.ok("systemctl start eggsfs.target");
+    assert_eq!(second.ok("eggsctl mkdir /d && eggsctl cat /f | cksum"), sum);
+
+    // Services take over its disks, as after the loss of its metadata.
+    third.ok("systemctl start eggsfs.target && eggsctl status --wait --timeout 60s");
+    first.ok("eggsctl down");
+    until("it is missed", TOO_LONG, || second.ok("eggsctl status").contains("6 disks down").then_some(()));
+    first.ok(&format!("eggsctl host replace host-1 $(eggsctl host invite) {disks}"));
+    first.assert_whole(&sum, 10);
 }
