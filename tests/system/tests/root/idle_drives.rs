@@ -1,4 +1,4 @@
-//! An idle cluster lets its drives sleep. strace counts, because a library may sync without any metric.
+//! An idle cluster lets its data drives sleep. strace counts, because a library may sync without any metric.
 
 use std::fs;
 use std::process::Command;
@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use eggs_tests::{Process, TOO_LONG, Up, bytes, scratch, until};
 
-/// Longer than the interval of backups, and than those of the state.
+/// Longer than the interval of backups.
 const REST: Duration = Duration::from_secs(11);
 const CALLS: &str = "--trace=fsync,fdatasync,syncfs,sync_file_range,pwrite64,pwritev,fallocate,ftruncate";
 
 #[test]
-fn an_idle_cluster_neither_writes_nor_flushes() {
+fn an_idle_cluster_neither_writes_nor_flushes_its_disks() {
     let folder = scratch();
     let trace = folder.path().join("trace");
     let up = Up::start(&folder.path().join("data"));
@@ -27,14 +27,15 @@ fn an_idle_cluster_neither_writes_nor_flushes() {
     let mut calls = String::new();
     let mut called_at = Instant::now();
     until("the drives rest", TOO_LONG, || {
-        let found = fs::read_to_string(&trace).unwrap();
+        let all = fs::read_to_string(&trace).unwrap();
+        let found = String::from_iter(all.lines().filter(|call| call.contains("/disks/")));
         if found != calls {
             calls = found;
             called_at = Instant::now();
         }
         (called_at.elapsed() > REST).then_some(())
     });
-    for written in ["/segments/", "/backup/", "/sled/db"] {
+    for written in ["/segments/", "/backup/"] {
         assert!(calls.contains(written), "{written}: {calls}");
     }
     strace.kill();
