@@ -182,6 +182,7 @@ impl Service {
                 backup_bytes: report.backup_bytes,
                 is_encrypted: false,
                 blocks_max,
+                write_micros: disk.store().map_or(0, |store| store.write_micros()),
             })
         });
         told.chain(self.buckets().iter().filter_map(|bucket| bucket.report())).collect()

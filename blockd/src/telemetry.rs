@@ -58,6 +58,7 @@ pub fn disk(report: &pb::BlockServiceReport) {
     gauge!("eggs_disk_used_bytes", "disk" => disk.clone()).set(report.used_bytes as f64);
     gauge!("eggs_disk_blocks", "disk" => disk.clone()).set(report.blocks as f64);
     counter!("eggs_disk_io_errors_total", "disk" => disk.clone()).absolute(report.io_errors);
+    gauge!("eggs_disk_write_seconds", "disk" => disk.clone()).set(f64::from(report.write_micros) / 1e6);
     gauge!("eggs_disk_dead_bytes", "disk" => disk.clone()).set(report.dead_bytes as f64);
     gauge!("eggs_disk_read_only", "disk" => disk.clone()).set(f64::from(u8::from(report.read_only)));
     gauge!("eggs_disk_lost", "disk" => disk).set(if report.problem.is_empty() { 0.0 } else { 1.0 });

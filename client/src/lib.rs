@@ -54,7 +54,7 @@ pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountRoot, MountWa
 #[doc(hidden)]
 pub use admin::share_links::in_url;
 pub use admin::share_links::{NewShareLink, ShareLink, ShareOptions};
-pub use admin::space::Space;
+pub use admin::space::{Room, Space};
 pub use admin::user_groups::UserGroup;
 pub use admin::users::{Account, ClusterRole, Expiry, Identity, UserSettings};
 pub use builder::ClientBuilder;

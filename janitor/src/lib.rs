@@ -34,6 +34,7 @@ mod lost_spans;
 mod progress;
 mod rebalance;
 mod recovered;
+mod refit;
 mod repair;
 mod restripe;
 mod risk;

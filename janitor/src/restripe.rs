@@ -21,7 +21,7 @@ use eggs_proto::{InodeId, pb};
 use pb::JanitorTaskKind::JanitorTaskRestripe as Restripe;
 use prost::Message;
 
-use self::version::{Outcome, rewrite};
+use self::version::{Outcome, follow_fit, rewrite};
 use crate::claims::{POLICIES_FRESH, RecentClaims};
 use crate::context::Context;
 use crate::jobs;
@@ -258,6 +258,9 @@ async fn file(
         (false, true) => Change::Nothing,
     };
     match change {
+        Change::Nothing if !has_pieces && *pass != Pass::Pieces => {
+            follow_fit(context, claims, directory, entry).await.map(|()| Outcome::Written(0))
+        }
         Change::Nothing => Ok(Outcome::Written(0)),
         Change::Layout | Change::LessParity => rewrite(context, claims, directory, file, Some(entry)).await,
     }

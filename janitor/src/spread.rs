@@ -1,22 +1,25 @@
-//! Moves blocks of under-spread spans to other failure domains (JA-8, JA-9).
+//! Moves blocks of under-spread spans to other failure domains, and gives fitted spans better layouts (JA-8, JA-9, JA-17).
 //!
 //! The shards count spans by shape, and the map has the sum. A pass lists the files of one shape that the disks can improve, and moves
 //! their blocks page by page. Below level 3 the shards count nothing, so one janitor reads all files in rounds instead. Nothing is stored.
 
 use std::time::{Duration, Instant};
 
-use eggs_client::ClientError;
+use eggs_client::{ClientError, Span};
 use eggs_janitor_core::passes::{Outcome, Passes};
+use eggs_janitor_core::refit::{better, is_urgent};
 use eggs_janitor_core::rounds::Rounds;
-use eggs_janitor_core::spread::{Tally, is_exposed, step};
+use eggs_janitor_core::spread::{Tally, step};
 use eggs_janitor_core::{Share, SpanKey};
 use eggs_proto::pb::JanitorTaskKind::JanitorTaskSpread as Spread;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
 
+use crate::claims::RecentClaims;
 use crate::context::{Context, PAGE};
+use crate::refit;
 use crate::repair::scan::{FILES_IN_FLIGHT, Unanswered, written_spans};
-use crate::repair::span::{self, Bad};
+use crate::repair::span::{self, Bad, Fixed};
 
 /// How often to check whether a pass or a round is due.
 const LOOK: Duration = Duration::from_secs(1);
@@ -56,10 +59,13 @@ async fn passes(context: &Context, share: Share) {
         while let Some((count, files)) = next(None).filter(|_| context.share() == share) {
             let shape = count.shape.clone().unwrap_or_default();
             let mut walk = Walk::new(context, files, Some(&shape)).await;
-            let is_exposed =
-                |(count, _): (pb::ShapeCount, _)| count.shape.is_some_and(|shape| shape.is_exposed());
-            let mut gives_way =
-                || !shape.is_exposed() && (context.is_repairing() || next(None).is_some_and(is_exposed));
+            let is_first = |count: &pb::ShapeCount| {
+                count.shape.as_ref().is_some_and(|shape| is_urgent(shape, &context.disks()))
+            };
+            let mut gives_way = || {
+                !is_first(&count)
+                    && (context.is_repairing() || next(None).is_some_and(|(other, _)| is_first(&other)))
+            };
             while context.share() == share && !gives_way() && walk.page().await {}
             next(Some((&count, walk.outcome())));
             trouble = walk.trouble.result().err();
@@ -144,6 +150,28 @@ pub(crate) async fn rest(began: Instant) {
     tokio::time::sleep((began.elapsed() * REST).min(REST_MAX)).await;
 }
 
+/// A span that can be improved.
+#[derive(Debug, Clone, Copy)]
+struct Work {
+    key: SpanKey,
+    is_urgent: bool,
+    refits: bool,
+}
+
+impl Work {
+    /// Also returns the span as it is then.
+    async fn run(
+        self,
+        context: &Context,
+        bad: &Bad,
+        claims: &RecentClaims,
+    ) -> Result<(Fixed, Span), ClientError> {
+        let refitted = if self.refits { refit::improve(context, self.key, bad, claims).await? } else { None };
+        let (moved, span) = span::spread(context, self.key, bad).await?;
+        Ok((refitted.unwrap_or(moved), span))
+    }
+}
+
 /// A walk over files that spreads their spans.
 #[derive(Debug)]
 struct Walk<'a> {
@@ -152,6 +180,7 @@ struct Walk<'a> {
     /// `None`: all files.
     shape: Option<&'a pb::Shape>,
     bad: Bad,
+    claims: RecentClaims,
     /// The shards that are left, the next one last, and the last file that was read of that.
     shards: Vec<ShardId>,
     after: InodeId,
@@ -176,6 +205,7 @@ impl<'a> Walk<'a> {
             share,
             shape,
             bad,
+            claims: RecentClaims::default(),
             shards,
             after,
             found,
@@ -214,18 +244,19 @@ impl<'a> Walk<'a> {
         let (mut keys, is_repairing) = (Vec::new(), context.is_repairing());
         while let Some((file, spans)) = spans.next().await {
             for span in spans? {
-                match step(&span, &disks, &self.bad).map(|_| is_exposed(&span, &disks)) {
-                    Some(is_exposed) if is_exposed || !is_repairing => {
-                        keys.push((SpanKey { file, offset: span.offset }, is_exposed));
-                    }
-                    movable => {
-                        self.gave_way |= movable.is_some();
-                        self.found.add(&span, &disks);
-                    }
+                let refits = better(&span, &disks, &self.bad, 0).is_some();
+                let can_improve = refits || step(&span, &disks, &self.bad).is_some();
+                let is_urgent =
+                    can_improve && disks.shape(&span).is_some_and(|shape| is_urgent(&shape, &disks));
+                if is_urgent || can_improve && !is_repairing {
+                    keys.push(Work { key: SpanKey { file, offset: span.offset }, is_urgent, refits });
+                } else {
+                    self.gave_way |= can_improve;
+                    self.found.add(&span, &disks);
                 }
             }
         }
-        if !self.shape.is_some_and(pb::Shape::is_exposed) {
+        if !self.shape.is_some_and(|shape| is_urgent(shape, &disks)) {
             rest(began).await;
         }
         self.spread(keys).await;
@@ -234,7 +265,7 @@ impl<'a> Walk<'a> {
 
     async fn files(&self, shard: ShardId) -> Result<(Vec<InodeId>, Option<InodeId>), ClientError> {
         let upkeep = &self.context.upkeep;
-        let (files, last) = match self.shape {
+        let (files, last) = match self.shape.filter(|shape| shape.is_listed()) {
             Some(shape) => {
                 let page = upkeep.files_of_shape(shard, shape.clone(), self.after, PAGE).await?;
                 let last = page.files.last().copied().filter(|_| page.more);
@@ -250,18 +281,17 @@ impl<'a> Walk<'a> {
         Ok((files.into_iter().map(InodeId).filter(|&file| self.share.has(file)).collect(), last.map(InodeId)))
     }
 
-    /// `keys`: each with whether the span is exposed.
-    async fn spread(&mut self, keys: Vec<(SpanKey, bool)>) {
-        let (context, bad) = (self.context, &self.bad);
-        let moves = stream::iter(keys)
-            .map(|(key, is_exposed)| async move { (key, is_exposed, span::spread(context, key, bad).await) });
+    async fn spread(&mut self, works: Vec<Work>) {
+        let (context, bad, claims) = (self.context, &self.bad, &self.claims);
+        let moves =
+            stream::iter(works).map(|work| async move { (work, work.run(context, bad, claims).await) });
         let mut moves = moves.buffer_unordered(context.settings.repairs_in_flight as usize);
-        while let Some((key, is_exposed, moved)) = moves.next().await {
+        while let Some((Work { key, is_urgent, .. }, moved)) = moves.next().await {
             // It fails if the span has changed meanwhile, or the disk for the block has no room any more.
             let moved = moved.inspect_err(
                 |error| tracing::debug!(file = %key.file, key.offset, %error, "span not spread"),
             );
-            self.has_failed |= moved.is_err() && (is_exposed || self.shape.is_some());
+            self.has_failed |= moved.is_err() && (is_urgent || self.shape.is_some());
             let Some((fixed, span)) = self.trouble.note(key.file.shard(), moved) else { continue };
             self.moved_spans += u64::from(!fixed.replaced.is_empty());
             self.moved_bytes += fixed.bytes();

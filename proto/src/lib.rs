@@ -17,6 +17,7 @@ mod counted_paths;
 pub mod credit;
 pub mod errors;
 pub mod flags;
+pub mod hardware;
 pub mod ids;
 pub mod lease;
 pub mod level;

@@ -91,6 +91,7 @@ impl registry_request::Op {
             | Self::ChangeUserGroup(_)
             | Self::ListUserGroups(_)
             | Self::RaiseReplicas(_)
+            | Self::SetLosses(_)
             | Self::ListUsers(_)
             | Self::SetGrant(_)
             | Self::ListGrants(_)

@@ -3,10 +3,14 @@
 //! Defaults (docs/internals/adr/0004): a file of at most 4 KiB lives in the metadata (one request, one fsync;
 //! a block would cost six); up to 64 KiB it is mirrored three times (three small writes are cheaper
 //! than six tiny ones); above that RS(4,2) in spans of up to 64 MiB (1.5 × space, any two disks may
-//! be lost, a span's buffers stay bounded in a client).
+//! be lost, a span's buffers stay bounded in a client). From level 5 on, those numbers and the class follow the drives: see
+//! [`complete`].
+
+mod usual;
 
 use std::collections::BTreeSet;
 
+pub use self::usual::{complete, fitting, hold_parity, longest_span, of_root, root_spills};
 use crate::InodeId;
 use crate::limits::{
     BLOCK_BYTES_MAX, CELL_BYTES_MAX, CELL_BYTES_MIN, CLASS_CLOUD, CLASS_EMPTY, CLASS_FLASH, CLASS_HDD,
@@ -22,7 +26,7 @@ pub const DEFAULT_MIRROR_BYTES: u32 = 64 << 10;
 pub const DEFAULT_SPAN_BYTES: u32 = 64 << 20;
 pub const DEFAULT_CELL_BYTES: u32 = 256 << 10;
 
-/// What holds where nothing is set: every field is present but `retention`, whose words [`crate::retention`] inherits.
+/// What holds below level 5 where nothing is set: every field is present but `retention`, whose words [`crate::retention`] inherits.
 pub fn defaults() -> Policies {
     Policies {
         snapshot: Some(SnapshotPolicy::default()),
@@ -73,7 +77,10 @@ pub fn layout_name(data: u32, parity: u32) -> String {
 /// `near` where it is set, `far` (a parent's, or the defaults) elsewhere.
 #[must_use]
 pub fn inherit(near: Policies, far: &Policies) -> Policies {
-    let retention = retention::inherit(retention::own(&near), far.retention.as_ref());
+    let mut retention = retention::inherit(retention::own(&near), far.retention.as_ref());
+    if let Some(retention) = &mut retention {
+        retention.defaults = usual::inherited_mark(&near, far);
+    }
     Policies {
         snapshot: near.snapshot.or(far.snapshot),
         span: near.span.or_else(|| far.span.clone()),

@@ -194,7 +194,8 @@ pub fn inherit(near: Option<Retention>, far: Option<&Retention>) -> Option<Reten
     quotas.retain(|near| far.quotas.iter().all(|far| far.directory != near.directory));
     quotas.extend(&far.quotas);
     let versioning = Versioning::inherit(near.versioning, far.versioning.as_ref());
-    Some(Retention { kept, before: Vec::new(), share: near.share.or(far.share), tiers, quotas, versioning })
+    let share = near.share.or(far.share);
+    Some(Retention { kept, before: Vec::new(), share, tiers, quotas, versioning, defaults: None })
 }
 
 /// What is wrong with it, for people.
@@ -240,7 +241,8 @@ pub fn changed_with(
     now: Time,
     at_once: bool,
 ) -> Result<Option<Retention>, String> {
-    let Retention { kept, mut before, share, tiers, quotas, versioning } = retention.unwrap_or_default();
+    let Retention { kept, mut before, share, tiers, quotas, versioning, defaults: _ } =
+        retention.unwrap_or_default();
     let former = kept.unwrap_or_default();
     let change = |kept: Kept| {
         let mut kept = over(set, &kept);
@@ -282,7 +284,7 @@ pub fn changed_with(
     }
     let says_nothing = kept == Kept::default() && before.is_empty();
     let kept = (!says_nothing).then_some(kept);
-    let retention = Retention { kept, before, share, tiers, quotas, versioning };
+    let retention = Retention { kept, before, share, tiers, quotas, versioning, defaults: None };
     Ok((retention != Retention::default()).then_some(retention))
 }
 

@@ -1,4 +1,4 @@
-//! How the blocks of a span are spread over failure domains and disks, and what loss it survives.
+//! How the blocks of a span are spread over failure domains, drives and disks, and what loss it survives.
 //!
 //! A span is *under-spread* if two of its blocks share a failure domain. That is harmless while its parity covers the loss of any one
 //! domain: the span is *crowded*. Otherwise it is *exposed*.
@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::limits::DISK_RESERVE_SHARE;
+use crate::policy::DEFAULT_MIRROR_BYTES;
 use crate::{flags, pb};
 
 /// The number by which shards know a failure domain.
@@ -13,11 +14,13 @@ pub fn domain_id(name: &str) -> u64 {
     hash(name.bytes())
 }
 
-/// What a map says of where new blocks can go: the disks, their domains, and whether they take blocks.
+/// What a map says of where new blocks can go: the disks, their domains and drives, and whether they take blocks.
 pub fn disks_hash(disks: &[pb::BlockServiceInfo]) -> u64 {
     let each = disks.iter().map(|disk| {
         let takes_blocks = u8::from(flags::writable(disk.flags) && !disk.read_only);
-        hash(disk.id.to_le_bytes().into_iter().chain([takes_blocks]).chain(disk.failure_domain.bytes()))
+        let bytes =
+            disk.id.to_le_bytes().into_iter().chain([takes_blocks]).chain(disk.failure_domain.bytes());
+        hash(bytes) ^ disk.shares_drive_with
     });
     each.fold(0, u64::wrapping_add)
 }
@@ -35,7 +38,20 @@ fn hash(bytes: impl Iterator<Item = u8>) -> u64 {
 
 impl pb::DiskDomains {
     pub fn of(disks: &[pb::BlockServiceInfo]) -> pb::DiskDomains {
-        disks.iter().map(|disk| (disk.id, domain_id(&disk.failure_domain))).collect()
+        let domains = disks.iter().map(|disk| (disk.id, domain_id(&disk.failure_domain)));
+        let drives = BTreeMap::from_iter(disks.iter().map(|disk| (disk.id, disk.drive())));
+        pb::DiskDomains::from_iter(domains).with_drives(|disk| drives[&disk])
+    }
+
+    #[must_use]
+    pub fn with_drives(self, drive_of: impl Fn(u64) -> u64) -> pb::DiskDomains {
+        let drives = Vec::from_iter(self.disks.iter().map(|&disk| drive_of(disk)));
+        pb::DiskDomains { drives: if drives == self.disks { Vec::new() } else { drives }, ..self }
+    }
+
+    /// A disk that is not known is a drive of its own.
+    pub fn drive(&self, disk: u64) -> u64 {
+        self.disks.binary_search(&disk).ok().and_then(|index| self.drives.get(index).copied()).unwrap_or(disk)
     }
 
     /// Disks and their domains.
@@ -49,8 +65,11 @@ impl pb::DiskDomains {
 
     /// 0 if there are no disks.
     pub fn digest(&self) -> u64 {
-        let each = self.iter().map(|(disk, domain)| [disk, domain].into_iter().flat_map(u64::to_le_bytes));
-        each.map(hash).fold(0, u64::wrapping_add)
+        let each = self.iter().map(|(disk, domain)| {
+            // The drive changes nothing for a disk that has its own, as all have below level 5.
+            hash([disk, domain].into_iter().flat_map(u64::to_le_bytes)) ^ disk ^ self.drive(disk)
+        });
+        each.fold(0, u64::wrapping_add)
     }
 }
 
@@ -60,25 +79,39 @@ impl FromIterator<(u64, u64)> for pb::DiskDomains {
         let mut sorted = BTreeMap::new();
         sorted.extend(pairs);
         let (disks, domains) = sorted.into_iter().unzip();
-        pb::DiskDomains { disks, domains }
+        pb::DiskDomains { disks, domains, drives: Vec::new() }
     }
 }
 
 /// The shape of a span, and the failure domains that expose it. `None`: it has no blocks on disks. A disk whose domain is not known shares
 /// it with no other.
 pub fn shape<D: Ord>(span: &pb::Span, domain_of: impl Fn(u64) -> Option<D>) -> Option<(pb::Shape, Vec<D>)> {
+    shape_on_drives(span, domain_of, |disk| disk)
+}
+
+/// As [`shape`], where disks may share drives.
+pub fn shape_on_drives<D: Ord>(
+    span: &pb::Span,
+    domain_of: impl Fn(u64) -> Option<D>,
+    drive_of: impl Fn(u64) -> u64,
+) -> Option<(pb::Shape, Vec<D>)> {
     let blocks = span.blocks.as_ref().filter(|_| !span.is_object())?;
     let (mut in_domain, mut on_disk) = (BTreeMap::<Result<D, u64>, u32>::new(), BTreeMap::<u64, u32>::new());
     for disk in blocks.blocks.iter().map(|block| block.block_service) {
         *in_domain.entry(domain_of(disk).ok_or(disk)).or_default() += 1;
         *on_disk.entry(disk).or_default() += 1;
     }
+    let mut on_drive = BTreeMap::<u64, u32>::new();
+    on_disk.iter().for_each(|(&disk, count)| *on_drive.entry(drive_of(disk)).or_default() += count);
     let shape = pb::Shape {
         storage_class: span.storage_class,
         data: blocks.data,
         parity: blocks.parity,
         in_domains: several(in_domain.values()),
         on_disks: several(on_disk.values()),
+        on_drives: if on_drive.len() < on_disk.len() { several(on_drive.values()) } else { Vec::new() },
+        fit: blocks.fit().into(),
+        is_small: blocks.fit() != pb::Fit::Exact && span.size <= DEFAULT_MIRROR_BYTES,
     };
     let needed = in_domain.into_iter().filter(|&(_, count)| blocks.parity > 0 && count > blocks.parity);
     Some((shape, needed.filter_map(|(domain, _)| domain.ok()).collect()))
@@ -113,6 +146,16 @@ impl pb::Shape {
     /// How many disks it can lose, whichever they are.
     pub fn spare_disks(&self) -> u32 {
         spare(self.parity, &self.on_disks)
+    }
+
+    /// How many drives it can lose, whichever they are.
+    pub fn spare_drives(&self) -> u32 {
+        spare(self.parity, self.blocks_on_drives())
+    }
+
+    /// As `in_domains`, of drives.
+    pub fn blocks_on_drives(&self) -> &[u32] {
+        if self.on_drives.is_empty() { &self.on_disks } else { &self.on_drives }
     }
 
     /// Whether failure domains with so many `disks` have a place for a block of the fullest domain, in one with at least two fewer.

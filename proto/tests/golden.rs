@@ -38,7 +38,8 @@ fn a_request_to_a_shard() {
 
 #[test]
 fn reserved_places() {
-    let layout = Some(pb::ReservedLayout { storage_class: 3, data: 1, parity: 2 });
+    let layout =
+        Some(pb::ReservedLayout { storage_class: 3, data: 1, parity: 2, fitting: None, is_small: false });
     assert_eq!(hex(&pb::StartEden { reserve: layout, ..Default::default() }), "f21506080310011802");
     assert_eq!(hex(&pb::EdenRow { reserved: layout, ..Default::default() }), "f21506080310011802");
     let (attributes, more, span) =

@@ -117,9 +117,11 @@ impl Service {
             for group in ShardId::all().map(GroupId::from) {
                 let Some(view) = views.get(group) else { continue };
                 reported.weights.extend(eggs_shard_core::weight(view).ok().map(|weight| (group, weight)));
-                reported
-                    .spans
-                    .extend(shapes::report(view, &cluster).ok().flatten().map(|spans| (group, spans)));
+                let Ok(Some(mut spans)) = shapes::report(view, &cluster) else { continue };
+                if group == eggs_proto::InodeId::ROOT.shard().into() {
+                    spans.root_policies = shapes::root_policies(view).ok().flatten();
+                }
+                reported.spans.insert(group, spans);
             }
             reported
         });

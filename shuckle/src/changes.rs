@@ -65,6 +65,7 @@ pub(crate) fn object(op: &Op) -> Option<String> {
             _ => None,
         },
         Op::RenewUser(op) => Some(with_settings(&op.name, None, op.expires_at)),
+        Op::SetLosses(op) => Some(op.losses.map_or_else(|| "auto".to_owned(), |losses| losses.to_string())),
         Op::RaiseReplicas(op) => Some(format!("{} replicas", op.replicas)),
         Op::ChangeBackups(op) => op.change.as_ref().map(backups),
         // A shard has logged what it reports for a user.

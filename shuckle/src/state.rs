@@ -120,6 +120,8 @@ impl Known {
         ] {
             metrics::gauge!("eggs_shuckle_block_services", "state" => state).set(count as f64);
         }
+        let storable = summary.can_store.map_or(f64::NAN, |room| room.bytes as f64);
+        metrics::gauge!("eggs_shuckle_storable_bytes").set(storable);
         for class in summary.classes {
             for (name, value) in [
                 ("eggs_shuckle_capacity_bytes", class.space.capacity_bytes),

@@ -45,6 +45,9 @@ mod tests {
             .server_mod_attribute(".", RPC)
             .codec_path("crate::codec::MessageCodec")
             .bytes(".")
+            // Policies are in many messages, and these are in few.
+            .boxed(".eggs.v1.Retention.defaults")
+            .boxed(".eggs.v1.SpanCounts.root_policies")
             .out_dir(&scratch)
             .compile_fds(descriptors)
             .unwrap();

@@ -10,7 +10,7 @@ use crate::steps::{Steps, run};
 use crate::test::{LongTests, Profile, Suite, UPGRADES, needs};
 
 /// Seeds of the simulation, besides those of its tests. Loans can lose data, so they get the most.
-const SEEDS: [(&str, &str); 12] = [
+const SEEDS: [(&str, &str); 13] = [
     ("names", "9..25"),
     ("loans", "9..35"),
     ("links", "3..9"),
@@ -22,6 +22,7 @@ const SEEDS: [(&str, &str); 12] = [
     ("needs", "5..13"),
     ("backups", "5..40"),
     ("offsite", "1..8"),
+    ("drives", "1..20"),
     ("versions", "5..25"),
 ];
 

@@ -43,6 +43,7 @@ pub mod fence;
 pub mod identity;
 pub mod index;
 pub mod journal;
+pub mod latency;
 pub mod owner;
 pub mod record;
 pub mod recovery;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use eggs_blockd_core::latency::WriteLatency;
 use parking_lot::{Condvar, Mutex};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{self as rfs, FallocateFlags};
@@ -80,6 +81,9 @@ impl Faults {
 pub struct Underway {
     begun: Mutex<BTreeSet<(Instant, u64)>>,
     next: AtomicU64,
+    /// When the last one ended. `latency` has the busy time until then.
+    ended_at: Mutex<Option<Instant>>,
+    pub latency: Mutex<WriteLatency>,
 }
 
 impl Underway {
@@ -92,7 +96,11 @@ impl Underway {
         let key = (Instant::now(), self.next.fetch_add(1, Ordering::Relaxed));
         self.begun.lock().insert(key);
         let result = work();
-        self.begun.lock().remove(&key);
+        let mut begun = self.begun.lock();
+        let now = Instant::now();
+        let busy_since = self.ended_at.lock().replace(now).max(begun.first().map(|&(since, _)| since));
+        self.latency.lock().was_busy(now - busy_since.unwrap_or(now));
+        begun.remove(&key);
         result
     }
 }
@@ -157,6 +165,7 @@ impl DiskFile {
     /// # Errors
     /// The disk's; a part may be written then.
     pub fn write_all(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+        self.underway.latency.lock().wrote(bytes.len() as u64);
         self.underway.during(|| {
             self.meet(Doing::Write)?;
             self.file.write_all_at(bytes, at)
@@ -177,10 +186,12 @@ impl DiskFile {
     /// # Errors
     /// The disk's. What was not durable before may be lost then, whatever a later call says.
     pub fn sync(&self) -> io::Result<()> {
-        self.underway.during(|| {
+        let synced = self.underway.during(|| {
             self.meet(Doing::Sync)?;
             Ok(retry_on_intr(|| rfs::fdatasync(&self.file))?)
-        })
+        });
+        self.underway.latency.lock().flushed();
+        synced
     }
 
     /// Allocates room, also after its end if the length should stay.

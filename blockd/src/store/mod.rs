@@ -253,6 +253,11 @@ impl Store {
         self.underway.oldest()
     }
 
+    /// See [`eggs_blockd_core::latency`].
+    pub fn write_micros(&self) -> u32 {
+        self.underway.latency.lock().micros()
+    }
+
     /// Checks that the disk is still the same, at the same place.
     ///
     /// # Errors

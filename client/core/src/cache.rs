@@ -215,7 +215,7 @@ mod tests {
         let block = |new: pb::NewBlock| pb::Block { cell_crcs: new.cell_crcs, ..pb::Block::default() };
         let blocks = new.blocks.into_iter().map(block).collect();
         let blocks =
-            Some(pb::Blocks { data, parity: 2, stripes: new.stripes, cell_size, blocks, copy: None });
+            Some(pb::Blocks { data, parity: 2, stripes: new.stripes, cell_size, blocks, copy: None, fit: 0 });
         StoredSpan::from_wire(pb::Span { size, storage_class: 2, blocks, ..pb::Span::default() }).unwrap()
     }
 

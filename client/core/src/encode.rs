@@ -121,6 +121,7 @@ impl Encoded {
             blocks: self.blocks.clone(),
             avoid,
             spills: false,
+            fitting: self.layout.fitting(),
         }
     }
 

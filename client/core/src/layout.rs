@@ -4,7 +4,7 @@ use eggs_proto::limits::{
     BLOCK_BYTES_MAX, CELL_BYTES_MAX, CELL_BYTES_MIN, CLASS_CLOUD, DATA_BLOCKS_MAX, INLINE_BYTES_MAX,
     PARITY_BLOCKS_MAX, SPAN_BYTES_MAX, STRIPES_MAX,
 };
-use eggs_proto::pb::{BlockRule, Policies, SpanRule};
+use eggs_proto::pb::{BlockRule, Fit, Fitting, Policies, SpanLayout, SpanRule};
 use eggs_proto::policy;
 
 /// Cells are multiples of this: a page of the disk and of memory.
@@ -43,6 +43,7 @@ pub struct Layout {
     parity: u32,
     stripes: u32,
     cell_size: u32,
+    fitting: Option<Fitting>,
 }
 
 impl Layout {
@@ -66,7 +67,7 @@ impl Layout {
         if size == 0 || !size_fits || capacity > CAPACITY_MAX {
             return Err(LayoutError::Capacity { capacity, size });
         }
-        Ok(Layout { data, parity, stripes, cell_size })
+        Ok(Layout { data, parity, stripes, cell_size, fitting: None })
     }
 
     /// Cuts a span of `size` bytes (1 to [`SPAN_BYTES_MAX`]) into cells of about `cell_target` bytes. There
@@ -81,6 +82,31 @@ impl Layout {
         let stripes = per_block.div_ceil(target).clamp(1, STRIPES_MAX);
         let cell_size = per_block.div_ceil(stripes).next_multiple_of(CELL_STEP);
         Layout::new(data, parity, per_block.div_ceil(cell_size), cell_size, size)
+    }
+
+    /// Lets the cluster choose another layout within these limits. `None` and [`Fit::Exact`] make it exact.
+    #[must_use]
+    pub fn with_fitting(self, fitting: Option<Fitting>) -> Layout {
+        Layout { fitting: fitting.filter(|fitting| fitting.fit() != Fit::Exact), ..self }
+    }
+
+    pub fn fitting(&self) -> Option<Fitting> {
+        self.fitting
+    }
+
+    pub fn fit(&self) -> Fit {
+        self.fitting.unwrap_or_default().fit()
+    }
+
+    /// How its span of `size` bytes is stored in the layout that the cluster has chosen, with cells of about the same length.
+    pub fn refitted(&self, size: u32, to: SpanLayout) -> Result<Storage, LayoutError> {
+        let SpanLayout { storage_class, data, parity } = to;
+        // The cells of a single stripe do not show how long they might be.
+        let least = if self.stripes == 1 { policy::DEFAULT_CELL_BYTES } else { 0 };
+        let layout = Layout::choose(size, data, parity, self.cell_size.next_power_of_two().max(least))?;
+        let storage_class =
+            u8::try_from(storage_class).map_err(|error| LayoutError::Policies(error.to_string()))?;
+        Ok(Storage::Blocks { layout: layout.with_fitting(self.fitting), storage_class })
     }
 
     pub fn data(&self) -> usize {
@@ -157,6 +183,7 @@ pub struct Rules {
     span: Vec<SpanRule>,
     block: Vec<BlockRule>,
     cell_target: u32,
+    fitting: Option<Fitting>,
     cloud_is_disks: bool,
     /// Spans that were written to disks may be in a bucket later.
     pub(crate) leaves_disks: bool,
@@ -173,6 +200,7 @@ impl Rules {
             span: complete.span.ok_or_else(unset)?.rules,
             block: complete.block.ok_or_else(unset)?.rules,
             cell_target: complete.stripe.ok_or_else(unset)?.cell_size,
+            fitting: policy::fitting(policies),
             cloud_is_disks: false,
             leaves_disks: tiers.drops_at().is_some() || tiers.spill(),
         })
@@ -232,7 +260,8 @@ impl Rules {
         // The cloud keeps its own copies.
         let is_object = storage_class == CLASS_CLOUD && !self.cloud_is_disks;
         let layout = if is_object { Layout::choose(size, 1, 0, self.cell_target)? } else { layout };
-        Ok(Storage::Blocks { layout, storage_class })
+        let fitting = self.fitting.filter(|_| storage_class != CLASS_CLOUD);
+        Ok(Storage::Blocks { layout: layout.with_fitting(fitting), storage_class })
     }
 }
 

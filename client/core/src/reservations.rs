@@ -29,6 +29,9 @@ pub struct Kind {
     pub storage_class: u8,
     data: u32,
     parity: u32,
+    fit: pb::Fit,
+    parity_min: u32,
+    is_small: bool,
 }
 
 impl Kind {
@@ -41,13 +44,24 @@ impl Kind {
             storage_class,
             data: layout.data() as u32,
             parity: layout.parity() as u32,
+            fit: layout.fit(),
+            parity_min: layout.fitting().map_or(0, |fitting| fitting.parity_min),
+            is_small: layout.fitting().is_some()
+                && layout.capacity() <= eggs_proto::policy::DEFAULT_MIRROR_BYTES as usize,
         })
+    }
+
+    /// Whether its places may be on disks of any class.
+    pub fn mixes_classes(self) -> bool {
+        self.fit == pb::Fit::AnyClass
     }
 
     /// The operation that makes one reservation. The writer needs its rights in `directory`.
     pub fn request(self, directory: InodeId) -> pb::write_op::Op {
-        let Kind { storage_class, data, parity, .. } = self;
-        let reserve = Some(pb::ReservedLayout { storage_class: storage_class.into(), data, parity });
+        let Kind { storage_class, data, parity, fit, parity_min, is_small, .. } = self;
+        let fitting = (fit != pb::Fit::Exact).then(|| pb::Fitting::new(fit, parity_min));
+        let reserve =
+            Some(pb::ReservedLayout { storage_class: storage_class.into(), data, parity, fitting, is_small });
         pb::write_op::Op::StartEden(pb::StartEden { directory: directory.0, reserve, ..Default::default() })
     }
 }

@@ -93,7 +93,15 @@ impl StoredSpan {
             [layout.data(), layout.parity(), layout.stripes(), layout.cell_size()].map(|n| n as u32);
         let copy = copy.as_ref().and_then(|copy| copy.to_wire().blocks).map(Box::new);
         pb::Span {
-            blocks: Some(pb::Blocks { data, parity, stripes, cell_size, blocks: blocks.collect(), copy }),
+            blocks: Some(pb::Blocks {
+                data,
+                parity,
+                stripes,
+                cell_size,
+                blocks: blocks.collect(),
+                copy,
+                fit: layout.fit().into(),
+            }),
             ..span
         }
     }
@@ -103,17 +111,47 @@ impl StoredSpan {
         self.offset + u64::from(self.size)
     }
 
+    /// How it is stored in a layout that is at least as wide and as strong as `to`, and its present first block.
+    pub fn refitted(&self, to: pb::SpanLayout) -> Result<(Storage, BlockId), SpanError> {
+        let without_blocks = SpanError::Body { offset: self.offset, class: self.storage_class.into() };
+        let Body::Blocks { layout, blocks } = &self.body else { return Err(without_blocks) };
+        let fitting = pb::Fitting { data_min: to.data, ..pb::Fitting::new(layout.fit(), to.parity) };
+        let storage = layout.with_fitting(Some(fitting)).refitted(self.size, to);
+        let storage = storage.map_err(|error| SpanError::Layout { offset: self.offset, error })?;
+        Ok((storage, blocks.first().ok_or(without_blocks)?.block))
+    }
+
     /// Whether its blocks, if it has any, are as `rules` would make them.
     pub(crate) fn follows(&self, rules: &Rules) -> bool {
         let Body::Blocks { layout, .. } = self.body else { return true };
-        let stored = Ok(Storage::Blocks { layout, storage_class: self.storage_class });
-        rules.never_inline(self.size) == stored || rules.leaves_disks && Storage::object(self.size) == stored
+        let stored = Storage::Blocks { layout, storage_class: self.storage_class };
+        if rules.leaves_disks && Storage::object(self.size) == Ok(stored) {
+            return true;
+        }
+        let Ok(Storage::Blocks { layout: usual, storage_class }) = rules.never_inline(self.size) else {
+            return false;
+        };
+        let has_class = storage_class == self.storage_class;
+        let by_former_defaults = || Rules::new(&pb::Policies::default())?.never_inline(self.size);
+        match usual.fitting() {
+            // The janitor keeps it as the drives allow.
+            Some(fitting) if fitting.fit() == layout.fit() => {
+                layout.parity() >= fitting.parity_min as usize
+                    && (has_class || fitting.fit() == pb::Fit::AnyClass)
+            }
+            // An upgrade does not end the sharing of what was stored by the former defaults.
+            Some(fitting) if fitting.fit() == pb::Fit::AnyClass && by_former_defaults() == Ok(stored) => {
+                layout.parity() >= usual.parity()
+            }
+            _ => has_class && usual.with_fitting(None) == layout,
+        }
     }
 }
 
 fn body_of(offset: u64, size: u32, blocks: pb::Blocks) -> Result<Body, SpanError> {
     let layout = Layout::new(blocks.data, blocks.parity, blocks.stripes, blocks.cell_size, size)
         .map_err(|error| SpanError::Layout { offset, error })?;
+    let layout = layout.with_fitting(Some(pb::Fitting::new(blocks.fit(), blocks.parity)));
     let count = |found: usize, expected: usize| {
         if found == expected { Ok(()) } else { Err(SpanError::Count { offset, found, expected }) }
     };
@@ -178,6 +216,7 @@ mod tests {
             cell_size: 4096,
             blocks: vec![block; 3],
             copy: None,
+            fit: 0,
         };
         pb::Span { size: 10_000, storage_class: 3, blocks: Some(blocks), ..pb::Span::default() }
     }
@@ -240,7 +279,7 @@ mod tests {
             count in 0..40usize, crcs in 0..300usize,
         ) {
             let block = pb::Block { cell_crcs: vec![0; crcs], ..pb::Block::default() };
-            let blocks = pb::Blocks { data, parity, stripes, cell_size, blocks: vec![block; count], copy: None };
+            let blocks = pb::Blocks { data, parity, stripes, cell_size, blocks: vec![block; count], copy: None, fit: 0};
             let span = pb::Span { offset, size, storage_class: class, blocks: Some(blocks), ..pb::Span::default() };
             let _ = check_page(vec![span], 0, true, size.into(), true);
         }

@@ -6,8 +6,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::{BlockId, BlockServiceId, pb};
+
+use crate::encode::{Encoded, encode};
+use crate::layout::Storage;
 
 /// How many times blocks of one span are placed again before the span is given up.
 pub const REPLACE_ROUNDS_MAX: u32 = 8;
@@ -62,6 +66,33 @@ pub enum WriteStep {
     Failed(String),
 }
 
+/// How a span is sent again after its write has failed for want of disks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Instead {
+    /// Coded in the layout that the shard has named.
+    Layout(pb::SpanLayout),
+    /// As it is, but avoiding the disks that have failed. The shard then names a layout for the others.
+    OtherDisks,
+    Bucket,
+}
+
+impl Instead {
+    /// Codes the span for this, in its own buffer if nothing else uses that any more. This takes computing time.
+    pub fn recode(self, encoded: Encoded) -> Result<Encoded, PlacementError> {
+        let storage = match self {
+            Instead::Layout(layout) => encoded.layout.refitted(encoded.size, layout),
+            Instead::OtherDisks => return Ok(encoded),
+            Instead::Bucket => Storage::object(encoded.size),
+        };
+        let Ok(Storage::Blocks { layout, .. }) = storage else {
+            return Err(PlacementError(format!("a span cannot be stored as {self:?}")));
+        };
+        let bytes = encoded.bytes();
+        let (_, mut spare) = encoded.into_buffers();
+        encode(BytesMut::from(bytes), layout, &mut spare).map_err(|error| PlacementError(error.to_string()))
+    }
+}
+
 /// The shard's answer does not fit the request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("placement of blocks: {0}")]
@@ -81,6 +112,10 @@ pub struct WriteSpan {
     size: u32,
     storage_class: u8,
     spills: bool,
+    is_fitted: bool,
+    is_mirrored: bool,
+    /// The shard has placed nothing, and perhaps named another layout.
+    left_out: Option<Instead>,
     first_block: BlockId,
     crcs: Vec<u32>,
     slots: Vec<(Slot, u32)>,
@@ -108,6 +143,9 @@ impl WriteSpan {
             size,
             storage_class: blocks.storage_class as u8,
             spills: blocks.spills,
+            is_fitted: blocks.fitting.is_some(),
+            is_mirrored: blocks.data == 1,
+            left_out: None,
             first_block: BlockId(0),
             crcs: blocks.blocks.iter().map(|block| block.crc).collect(),
             slots: blocks.blocks.iter().map(|_| (Slot::Unplaced, 0)).collect(),
@@ -121,13 +159,51 @@ impl WriteSpan {
             steps: VecDeque::new(),
             over: false,
         };
-        if blocks.spills && placed.is_empty() {
+        if (span.spills || span.is_fitted) && placed.is_empty() {
+            span.left_out = span.spills.then_some(Instead::Bucket);
             span.over = true;
             span.steps.push_back(WriteStep::Failed("the disks have no room".to_owned()));
         } else {
             span.place(placed)?;
         }
         Ok(span)
+    }
+
+    /// As [`WriteSpan::new`], also for a fitted span.
+    pub fn answered(blocks: &pb::NewBlocks, reply: &pb::EdenReply) -> Result<WriteSpan, PlacementError> {
+        let span = WriteSpan::new(blocks, &reply.blocks)?;
+        Ok(WriteSpan { left_out: reply.layout.map(Instead::Layout).or(span.left_out), ..span })
+    }
+
+    /// What to try after [`WriteStep::Failed`], or after the shard has refused [`WriteStep::Replace`].
+    pub fn instead(&self) -> Option<Instead> {
+        self.left_out
+            .or(self.is_fitted.then_some(Instead::OtherDisks))
+            .or(self.spills.then_some(Instead::Bucket))
+    }
+
+    /// Whether a disk has refused a block for lack of room.
+    pub fn has_met_full_disk(&self) -> bool {
+        self.reasons.iter().any(|why| why.contains(&eggs_proto::BlockError::NoSpace.to_string()))
+    }
+
+    pub fn is_fitted(&self) -> bool {
+        self.is_fitted
+    }
+
+    /// What to ask the shard to place then. `encoded` is from [`Instead::recode`].
+    pub fn again(&self, encoded: &Encoded, instead: Instead) -> pb::NewBlocks {
+        let storage_class = match instead {
+            Instead::Layout(layout) => layout.storage_class as u8,
+            Instead::OtherDisks => self.storage_class,
+            Instead::Bucket => return encoded.new_blocks(CLASS_CLOUD, Vec::new()),
+        };
+        pb::NewBlocks { spills: self.spills, ..encoded.new_blocks(storage_class, self.shunned()) }
+    }
+
+    fn shunned(&self) -> Vec<u64> {
+        let all = BTreeSet::from_iter(self.avoided.iter().chain(&self.failed).chain(&self.silent).copied());
+        all.into_iter().collect()
     }
 
     /// Whether the span goes to a bucket if this fails.
@@ -188,8 +264,13 @@ impl WriteSpan {
         }
     }
 
-    /// The shard has refused [`WriteStep::Move`]. The blocks stay where they are, until they are written or fail.
+    /// The shard has refused [`WriteStep::Move`]. The blocks stay where they are, until they are written or fail. A span that can be
+    /// narrower fails at once.
     pub fn not_moved(&mut self) {
+        if self.is_fitted && !self.is_mirrored {
+            self.over = true;
+            return self.steps.push_back(WriteStep::Failed("a host does not answer".to_owned()));
+        }
         self.stays = true;
         self.replacing.clear();
         self.advance();
@@ -270,9 +351,7 @@ impl WriteSpan {
     fn begin_round(&mut self, indexes: &[u32]) -> Vec<u64> {
         self.rounds += 1;
         self.replacing = indexes.to_vec();
-        let avoid: BTreeSet<u64> =
-            self.avoided.iter().chain(&self.failed).chain(&self.silent).copied().collect();
-        avoid.into_iter().collect()
+        self.shunned()
     }
 
     fn advance(&mut self) {

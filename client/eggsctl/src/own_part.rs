@@ -22,7 +22,7 @@ pub struct OwnPart {
 impl OwnPart {
     pub async fn read(context: &Context, client: &Client) -> Outcome<OwnPart> {
         let directories = context.trees().await?.own_directories().await?;
-        let free_bytes = client.space().await?.map(|space| space.available);
+        let free_bytes = client.room().await?.map(|room| room.space_for(&Default::default()).available);
         if let Some(remark) = directories.iter().find_map(|own| stored_remark(own.usage.as_ref()?)) {
             warn(&remark);
         }

@@ -1,6 +1,7 @@
 //! How much room the disks of a cluster have.
 
-use eggs_proto::{flags, pb};
+use eggs_proto::hardware::Hardware;
+use eggs_proto::{flags, pb, policy};
 
 use crate::Client;
 use crate::error::Result;
@@ -14,12 +15,52 @@ pub struct Space {
     pub available: u64,
 }
 
+/// The drives of a cluster at one moment, to tell how much more can be stored.
+#[derive(Debug, Clone, Default)]
+pub struct Room {
+    disks: Space,
+    hardware: Hardware,
+    layouts: Option<pb::Layouts>,
+}
+
+impl Room {
+    /// The space for large files with these policies, in bytes as files are read: without parity, and without room that the layouts
+    /// cannot use. `used` is an estimate. For files that go to a bucket, this is the space of the disks.
+    pub fn space_for(&self, policies: &pb::Policies) -> Space {
+        let policies = policy::complete(policies.clone(), self.layouts.as_ref());
+        let (Some(storable), Some((_, usual))) =
+            (self.hardware.storable(&policies), policy::longest_span(&policies))
+        else {
+            return self.disks;
+        };
+        let used = self.disks.used / u64::from(usual.blocks()) * u64::from(usual.data);
+        Space { capacity: used.saturating_add(storable.bytes), used, available: storable.bytes }
+    }
+}
+
 /// # Administration: space
 impl Client {
     /// The room of all disks, fresh from shuckle. `None` if some disks have not reported to shuckle's present leader yet.
     pub async fn space(&self) -> Result<Option<Space>> {
         let map = self.cluster_map().await?;
         Ok((!map.listening).then(|| Space::of(&map.block_services)))
+    }
+
+    /// As [`Client::space`], for the question of how much more can be stored.
+    pub async fn room(&self) -> Result<Option<Room>> {
+        let map = self.cluster_map().await?;
+        let room = Room {
+            disks: Space::of(&map.block_services),
+            hardware: Hardware::of(&map),
+            layouts: map.layouts,
+        };
+        Ok((!map.listening).then_some(room))
+    }
+
+    /// Chooses how many drives the files without a policy `span` can lose, at most 8. `None`: one of two or three drives, and two of
+    /// more. Existing files get more parity by themselves, but less only by a restripe. Needs an admin or [`crate::Options::secret`].
+    pub async fn set_losses(&self, losses: Option<u32>) -> Result<()> {
+        self.shared.ask_registry(pb::SetLosses { losses }).await.map(drop)
     }
 }
 

@@ -49,7 +49,8 @@ fn worth_again(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline)
     match ShardError::from_code(error.code) {
         Some(ShardError::NoBlockServices) => {
             let repairs = matches!(op, write_op::Op::PlaceReplacements(_));
-            !repairs && deadline.elapsed() < NO_SPACE_TIMEOUT
+            let narrows = matches!(op, write_op::Op::ReplaceBlocks(op) if op.may_narrow);
+            !repairs && !narrows && deadline.elapsed() < NO_SPACE_TIMEOUT
         }
         Some(ShardError::UnsupportedVersion) => deadline.elapsed() < UPGRADE_TIMEOUT,
         Some(code) => code.retry() == Retry::Later,

@@ -32,6 +32,7 @@ pub(crate) struct Map {
     pub has_bucket: bool,
     /// Whether disks have the storage class of buckets.
     pub has_cloud_on_disks: bool,
+    pub layouts: Option<pb::Layouts>,
     pub fetched: Instant,
 }
 
@@ -75,6 +76,7 @@ impl Map {
             is_closed: reply.access.as_ref().is_some_and(|access| access.closed),
             has_bucket,
             has_cloud_on_disks,
+            layouts: reply.layouts.clone(),
             fetched: Instant::now(),
         }
     }

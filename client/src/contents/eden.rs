@@ -115,7 +115,9 @@ impl Prepared {
             Form::Inline(bytes) => (new_span::Body::Inline(bytes.clone()), None),
             Form::Blocks { encoded, storage_class } => {
                 let mut blocks = encoded.new_blocks(*storage_class, Vec::new());
-                blocks.avoid = shared.avoided(*storage_class, blocks.blocks.len(), failed);
+                // The shard decides whether a fitted span can do without the silent hosts.
+                let needed = if blocks.fitting.is_some() { 0 } else { blocks.blocks.len() };
+                blocks.avoid = shared.avoided(*storage_class, needed, failed);
                 blocks.spills = spills && *storage_class != CLASS_CLOUD && shared.map_at_hand().has_bucket;
                 (new_span::Body::Blocks(blocks.clone()), Some(blocks))
             }
@@ -251,7 +253,7 @@ impl EdenFile {
             None => self.begin(Some(new), Vec::new()).await?,
             Some(_) => self.extend(pb::ExtendEden { certify, span: Some(new), ..Default::default() }).await?,
         };
-        let machine = new_blocks.map(|new_blocks| WriteSpan::new(&new_blocks, &reply.blocks));
+        let machine = new_blocks.map(|new_blocks| WriteSpan::answered(&new_blocks, &reply));
         self.write(span, machine.transpose().map_err(ClientError::protocol)?);
         Ok(())
     }
@@ -504,7 +506,7 @@ impl EdenFile {
         mut self,
         published: InodeId,
         offset: u64,
-        change: fn(pb::AddCopy) -> swap_span::Change,
+        change: impl FnOnce(pb::AddCopy) -> swap_span::Change,
     ) -> Result<()> {
         let certify = self.settle(&mut Spare::default()).await?;
         let (eden, cookie, mut begun) = self.begun.take().ok_or_else(without_spans)?;

@@ -287,7 +287,7 @@ impl Directory {
         for ((n, file, what, prepared, blocks), result) in asked.into_iter().zip(results) {
             let sum = prepared.sum();
             let begun = eden_reply(result, &what).and_then(|reply| {
-                let machine = blocks.map(|blocks| WriteSpan::new(&blocks, &reply.blocks));
+                let machine = blocks.map(|blocks| WriteSpan::answered(&blocks, &reply));
                 let blocks = machine.transpose().map_err(ClientError::protocol)?.zip(prepared.into_encoded());
                 let (shared, cookie) = (shared.clone(), reply.cookie);
                 let writer = SpanWriter { shared, file: InodeId(reply.file), cookie, what, offset: 0 };

@@ -23,7 +23,10 @@ impl Shared {
         if !map.has_level_needs {
             return None;
         }
-        let is_usable = |disk| map.takes(disk, kind.storage_class) && !self.is_silent(disk);
+        let takes = |disk| {
+            if kind.mixes_classes() { map.writable(disk) } else { map.takes(disk, kind.storage_class) }
+        };
+        let is_usable = |disk| takes(disk) && !self.is_silent(disk);
         let taken = self.reservations.lock().take(kind, self.elapsed(), is_usable);
         self.give_back_soon(taken.unused);
         if taken.to_reserve > 0 {

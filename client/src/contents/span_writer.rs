@@ -1,4 +1,5 @@
 //! Writes the blocks of one span, all at once, and has the shard place those elsewhere that fail or whose host is silent (CL-5, CL-20).
+//! If the disks do not take the span as it is, it is sent again: in another layout, or to a bucket.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -6,10 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::cache::SpanFile;
-use eggs_client_core::encode::{Encoded, encode};
-use eggs_client_core::layout::Storage;
+use eggs_client_core::encode::Encoded;
 use eggs_client_core::silence::LOOK_EVERY;
-use eggs_client_core::write::{WriteBlock, WriteSpan, WriteStep};
+use eggs_client_core::write::{Instead, WriteBlock, WriteSpan, WriteStep};
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -21,6 +21,13 @@ use crate::error::{ClientError, Refusal, Result};
 
 /// How often to ask for places again if those that the leader chose do not fit any more.
 const REPLACE_TRIES: usize = 4;
+/// How often a span is sent again. Each disk that fails may take two tries: one to learn the next layout, and one to write it.
+const TRIES_MAX: usize = 12;
+/// How often a span goes back to disks that have failed, because the others are too few. The shard is waited for each time, and by then
+/// it knows whether those disks are down, and may choose less parity.
+const RETURNS_MAX: usize = 2;
+/// Shards learn within this time that a disk is full. Until then, each further span would leave its other blocks as garbage.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
 /// The next request of a writer certifies its last span, unless it pauses for this long.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -45,32 +52,39 @@ impl SpanWriter {
     pub async fn run(
         &self,
         mut machine: WriteSpan,
-        encoded: Encoded,
+        mut encoded: Encoded,
         unsent: Vec<WriteBlock>,
     ) -> Result<Written> {
-        let lacks_disks = |error: &ClientError| {
-            matches!(error, ClientError::WriteFailed { .. }) || error.refusal() == Some(Refusal::NoSpace)
-        };
-        let proofs = match self.write_all(&mut machine, &encoded, unsent).await {
-            Err(error) if machine.spills() && lacks_disks(&error) => {
-                Box::pin(self.spill(encoded.bytes())).await?
+        let mut outcome = self.write_all(&mut machine, &encoded, unsent).await;
+        let mut avoid = Vec::from_iter(machine.avoid().map(|service| service.0));
+        let mut returns = 0;
+        for _ in 0..TRIES_MAX {
+            let Some(instead) = machine.instead().filter(|_| outcome.as_ref().is_err_and(lacks_disks)) else {
+                break;
+            };
+            if instead == Instead::OtherDisks && machine.has_met_full_disk() {
+                sleep(FULL_DISK_PAUSE).await;
             }
-            proofs => proofs?,
-        };
-        let avoid = machine.avoid().map(|service| service.0).collect();
-        Ok(Written { proofs, encoded, avoid })
+            encoded = recode(encoded, instead).await?;
+            let mut blocks = machine.again(&encoded, instead);
+            let mut placed = Box::pin(self.place_instead(&encoded, &blocks)).await;
+            let lacks_others = placed.as_ref().is_err_and(|error| lacks_disks(error) && !error.is_full());
+            if lacks_others && !blocks.avoid.is_empty() && returns < RETURNS_MAX {
+                returns += 1;
+                blocks.avoid.clear();
+                placed = Box::pin(self.place_instead(&encoded, &blocks)).await;
+            }
+            machine = placed?;
+            outcome = Box::pin(self.write_all(&mut machine, &encoded, Vec::new())).await;
+            avoid.extend(machine.avoid().map(|service| service.0));
+        }
+        Ok(Written { proofs: outcome?, encoded, avoid })
     }
 
-    /// Writes the span to a bucket instead of the disks.
-    async fn spill(&self, bytes: Bytes) -> Result<Vec<Bytes>> {
-        let Ok(Storage::Blocks { layout, storage_class }) = Storage::object(bytes.len() as u32) else {
-            return Err(ClientError::protocol("a span does not fit into one block"));
-        };
-        let coding = tokio::task::spawn_blocking(move || encode(bytes[..].into(), layout, &mut Vec::new()));
-        let object = coding.await.map_err(ClientError::protocol)?.map_err(ClientError::protocol)?;
-        let blocks = object.new_blocks(storage_class, Vec::new());
+    /// Gives up the span in progress, if there is one, and asks for places for this one.
+    async fn place_instead(&self, encoded: &Encoded, blocks: &pb::NewBlocks) -> Result<WriteSpan> {
         let body = Some(pb::new_span::Body::Blocks(blocks.clone()));
-        let span = Some(pb::NewSpan { offset: self.offset, size: object.size, crc: object.crc, body });
+        let span = Some(pb::NewSpan { offset: self.offset, size: encoded.size, crc: encoded.crc, body });
         let op = pb::ExtendEden {
             file: self.file.0,
             cookie: self.cookie,
@@ -78,10 +92,8 @@ impl SpanWriter {
             instead: true,
             ..Default::default()
         };
-        let placed =
-            eden_reply(self.shared.write_one(self.file, write_op::Op::ExtendEden(op)).await?, &self.what)?;
-        let mut machine = WriteSpan::new(&blocks, &placed.blocks).map_err(ClientError::protocol)?;
-        self.write_all(&mut machine, &object, Vec::new()).await
+        let result = self.shared.write_one(self.file, write_op::Op::ExtendEden(op)).await?;
+        WriteSpan::answered(blocks, &eden_reply(result, &self.what)?).map_err(ClientError::protocol)
     }
 
     /// Returns the proofs.
@@ -97,20 +109,22 @@ impl SpanWriter {
             match machine.poll() {
                 Some(WriteStep::Write(block)) => unsent.push(block),
                 Some(WriteStep::Replace { indexes, avoid }) => {
-                    let mut result = self.replace(&indexes, &avoid).await?;
-                    if is_refused(&result, ShardError::NoBlockServices) {
+                    let mut result = self.replace(machine, &indexes, &avoid).await?;
+                    if is_refused(&result, ShardError::NoBlockServices) && !machine.is_fitted() {
                         // Nowhere else: perhaps those that failed are back.
-                        result = self.replace(&indexes, &[]).await?;
+                        result = self.replace(machine, &indexes, &[]).await?;
                     }
                     self.replaced(machine, result)?;
                 }
-                Some(WriteStep::Move { indexes, avoid }) => match self.replace(&indexes, &avoid).await? {
-                    result if is_refused(&result, ShardError::NoBlockServices) => machine.not_moved(),
-                    result => {
-                        tracing::debug!(file = %self.file, ?indexes, "a host does not answer; placing its blocks elsewhere");
-                        self.replaced(machine, result)?;
+                Some(WriteStep::Move { indexes, avoid }) => {
+                    match self.replace(machine, &indexes, &avoid).await? {
+                        result if is_refused(&result, ShardError::NoBlockServices) => machine.not_moved(),
+                        result => {
+                            tracing::debug!(file = %self.file, ?indexes, "a host does not answer; placing its blocks elsewhere");
+                            self.replaced(machine, result)?;
+                        }
                     }
-                },
+                }
                 Some(WriteStep::Ready(proofs)) => break proofs,
                 Some(WriteStep::Failed(what)) => {
                     return Err(ClientError::WriteFailed { path: self.what.to_string(), what });
@@ -172,9 +186,10 @@ impl SpanWriter {
         }
     }
 
-    async fn replace(&self, indexes: &[u32], avoid: &[u64]) -> Result<pb::WriteResult> {
+    async fn replace(&self, machine: &WriteSpan, indexes: &[u32], avoid: &[u64]) -> Result<pb::WriteResult> {
         let (file, cookie, indexes, avoid) = (self.file.0, self.cookie, indexes.to_vec(), avoid.to_vec());
-        let op = write_op::Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid });
+        let may_narrow = machine.is_fitted();
+        let op = write_op::Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid, may_narrow });
         let ask = || self.shared.write_one(self.file, op.clone());
         let mut result = ask().await?;
         for _ in 1..REPLACE_TRIES {
@@ -190,6 +205,15 @@ impl SpanWriter {
     fn replaced(&self, machine: &mut WriteSpan, result: pb::WriteResult) -> Result<()> {
         machine.replaced(&eden_reply(result, &self.what)?.blocks).map_err(ClientError::protocol)
     }
+}
+
+fn lacks_disks(error: &ClientError) -> bool {
+    matches!(error, ClientError::WriteFailed { .. }) || error.refusal() == Some(Refusal::NoSpace)
+}
+
+async fn recode(encoded: Encoded, instead: Instead) -> Result<Encoded> {
+    let coding = tokio::task::spawn_blocking(move || instead.recode(encoded));
+    coding.await.map_err(ClientError::protocol)?.map_err(ClientError::protocol)
 }
 
 fn is_refused(result: &pb::WriteResult, code: ShardError) -> bool {

@@ -488,7 +488,7 @@ impl Client {
         let path = Path::parse(path.as_ref())?;
         let what = path.to_string();
         let want = Want { attributes: true, follow: true, ..Want::default() };
-        let resolved = self.walk(&Start::root(), path, want, &what).await?.resolved(&what)?;
+        let resolved = self.walk(&Start::root(), path, want, &what).await?.resolved(self, &what)?;
         let own =
             resolved.metadata.policies.ok_or_else(|| ClientError::of(ShardError::NotDirectory, what))?;
         Ok(DirectoryPolicies { own, effective: resolved.policies })

@@ -54,10 +54,16 @@ impl Client {
     ) -> Result<Directory> {
         let path = path.into();
         check_directory(directory, &path)?;
+        let policies = self.with_defaults(policies);
         let rules = Rules::new(&policies).map_err(ClientError::protocol)?;
         let rules = Arc::new(rules.with_cloud_on_disks(self.shared.map_at_hand().has_cloud_on_disks));
-        let policies = Arc::new(policy::inherit(policies, &policy::defaults()));
+        let policies = Arc::new(policies);
         Ok(Directory { client: self.clone(), inode: directory, policies, rules, text: path.into() })
+    }
+
+    /// Fills in the policies that are unset, as the cluster's drives are now. They stay defaults: their layouts go on following the drives.
+    pub fn with_defaults(&self, policies: Policies) -> Policies {
+        policy::complete(policies, self.shared.map_at_hand().layouts.as_ref())
     }
 }
 

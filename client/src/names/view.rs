@@ -87,7 +87,7 @@ impl View {
     pub async fn lookup(&self, path: impl AsRef<[u8]>) -> Result<Resolved> {
         let want = Want { attributes: true, ..Want::default() };
         let (walked, what) = self.find(Path::parse(path.as_ref())?, want).await?;
-        walked.resolved(&what)
+        walked.resolved(self.client(), &what)
     }
 
     /// The attributes of what a path leads to. For a link they are its own, as with lstat.
@@ -180,7 +180,7 @@ impl DirectoryView {
     pub async fn lookup(&self, name: impl AsRef<[u8]>) -> Result<Resolved> {
         let want = Want { attributes: true, ..Want::default() };
         let (walked, what) = self.find(name.as_ref(), want).await?;
-        walked.resolved(&what)
+        walked.resolved(&self.directory.client, &what)
     }
 
     /// The directory with that name in this one.

@@ -117,14 +117,14 @@ impl Walked {
         pb::Opened { attributes, spans, all_spans, composed, error: None }
     }
 
-    pub fn resolved(self, what: &str) -> Result<Resolved> {
+    pub fn resolved(self, client: &Client, what: &str) -> Result<Resolved> {
         let attributes = self.attributes.ok_or_else(|| ClientError::not_found(what))?;
         Ok(Resolved {
             inode: self.inode,
             directory: self.directory,
             created_at: self.created_at,
             metadata: Metadata::from_wire(self.inode, attributes)?,
-            policies: policy::inherit(self.policies, &policy::defaults()),
+            policies: client.with_defaults(self.policies),
         })
     }
 }

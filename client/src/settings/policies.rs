@@ -41,7 +41,7 @@ impl Policy {
     /// No pattern here has a wildcard, so a new policy cannot be forgotten. It goes last, because the positions are stored.
     fn table(own: &Policies) -> [(&'static str, Option<Policy>); 17] {
         let Policies { span, block, stripe, snapshot: _, retention: _ } = own.clone();
-        let pb::Retention { kept, share, tiers, quotas, versioning: _, before: _ } =
+        let pb::Retention { kept, share, tiers, quotas, versioning: _, before: _, defaults: _ } =
             retention::own(own).unwrap_or_default();
         let pb::Kept { keep_ns, versions, daily, weekly, locked, noncurrent_ns, expire_ns, object_lock_ns } =
             kept.unwrap_or_default();

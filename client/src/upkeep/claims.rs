@@ -108,8 +108,15 @@ impl Claims {
             for directory in directories {
                 self.climb(directory, Time::MAX..Time::MAX, Need::HardLink, &mut claims).await?;
             }
-            Ok(claims)
+            Ok(self.with_defaults(claims))
         })
+    }
+
+    fn with_defaults(&self, mut claims: Vec<Claim>) -> Vec<Claim> {
+        for claim in &mut claims {
+            claim.policies = claim.policies.take().map(|policies| self.upkeep.client.with_defaults(policies));
+        }
+        claims
     }
 
     /// The claims on a version. `listed`: the directory and the entry in which the caller has met it.
@@ -141,7 +148,7 @@ impl Claims {
                 }
                 waiting.extend(found.users.iter().map(|&(user, _)| (user, need)));
             }
-            Ok(claims)
+            Ok(self.with_defaults(claims))
         })
     }
 
@@ -432,7 +439,7 @@ impl Client {
             let mut policies = self.gather_policies(inode).await?;
             if inode.is_anchor() {
                 let claims = Claims::for_writer(&Upkeep::new(self));
-                policies = strongest(&policies, &claims.of_links(inode).await?);
+                policies = strongest(&self.with_defaults(policies), &claims.of_links(inode).await?);
             }
             self.directory_with(inode, policies, format!("inode {inode}"))
         })

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use eggs_client_core::layout::{LayoutError, Rules, Storage};
 use eggs_client_core::needs::redundancy::Redundancy;
 use eggs_proto::limits::{CLASS_CLOUD, CLASS_EMPTY, PAGE_ENTRIES_MAX};
-use eggs_proto::{InodeId, pb};
+use eggs_proto::{BlockServiceId, InodeId, pb, policy};
 
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::types::{CreateOptions, Span};
@@ -44,7 +44,7 @@ impl Upkeep {
         let holes = longest_holes(&reader, (spans_max - needs as usize) / 2).await?;
         let options = CreateOptions { size_hint: Some(reader.size()), ..CreateOptions::default() };
         // A file that was moved may be on another shard than its directory. `StartEden` takes the file instead.
-        let beside = Directory { inode: file, ..directory.clone() };
+        let beside = Directory { inode: file, ..directory.with_usual_parity()? };
         let writer = FileWriter::nameless(&beside, format!("inode {file}, rewritten"), &options);
         Ok(Rewrite { stream: reader.stream(0), reader, offset: 0, holes, writer })
     }
@@ -54,7 +54,26 @@ impl Upkeep {
         Ok(directory.change_of_file(&self.client.spans(file).await?))
     }
 
-    /// The same for a file with pieces, judged by all files that it reads from. Their spans may have any sizes.
+    /// The spans of a file that are fitted where new ones would be exact, or the reverse, each with the fit of a new one.
+    pub async fn spans_of_other_fit(
+        &self,
+        file: InodeId,
+        directory: &Directory,
+    ) -> Result<Vec<(Span, pb::Fit)>> {
+        let with_new_fit = |span: Span| {
+            let Ok(Storage::Blocks { layout, .. }) = directory.rules.storage(span.size) else { return None };
+            let differs = span.blocks.as_ref()?.fit() != layout.fit() && !span.is_object();
+            differs.then_some((span, layout.fit()))
+        };
+        Ok(self.client.spans(file).await?.into_iter().filter_map(with_new_fit).collect())
+    }
+
+    /// Changes what the cluster may choose for a span from now on. No block moves.
+    pub async fn set_fit(&self, file: InodeId, span: &Span, fit: pb::Fit) -> Result<()> {
+        self.swap_span(file, span, pb::swap_span::Change::SetFit(fit.into())).await
+    }
+
+    /// As [`Upkeep::change_of_spans`] for a file with pieces, judged by all files that it reads from. Their spans may have any sizes.
     pub async fn change_of_pieces(&self, file: InodeId, directory: &Directory) -> Result<Change> {
         // Writers put small changes into blocks, too.
         let of_span = |span: &Span| match span.blocks {
@@ -183,6 +202,19 @@ impl Directory {
         self.change_of_file(spans) != Change::Nothing
     }
 
+    /// A rewrite must not lose parity because drives are away.
+    fn with_usual_parity(&self) -> Result<Directory> {
+        let mut policies = self.policies().clone();
+        policy::hold_parity(&mut policies);
+        self.client.directory_with(self.inode, policies, &*self.text)
+    }
+
+    /// Whether a span that may mix classes has all blocks on disks of one.
+    fn is_in_class(&self, blocks: &pb::Blocks, storage_class: u8) -> bool {
+        let map = self.client.shared.map_at_hand();
+        blocks.blocks.iter().all(|block| map.takes(BlockServiceId(block.block_service), storage_class))
+    }
+
     fn change_of_file(&self, spans: &[Span]) -> Change {
         // Only a hole and the end of the file cut a span short.
         let is_short = |pair: &[Span]| {
@@ -217,7 +249,9 @@ impl Directory {
                 return Change::LessParity;
             }
             (Some(is), Ok(Storage::Blocks { layout, storage_class })) => {
+                let loses_mixing = is.fit() == pb::Fit::AnyClass && layout.fit() != pb::Fit::AnyClass;
                 span.storage_class == u32::from(storage_class)
+                    && (!loses_mixing || self.is_in_class(is, storage_class))
                     && [is.data, is.parity, is.stripes, is.cell_size].map(|n| n as usize)
                         == [layout.data(), layout.parity(), layout.stripes(), layout.cell_size()]
             }

@@ -1,4 +1,4 @@
-//! Moves single spans between disks and buckets, and finds objects that belong to no file.
+//! Moves single spans between disks, buckets and layouts, and finds objects that belong to no file.
 //!
 //! Memory: one span while it is copied; the ids of one shard's objects while they are compared.
 
@@ -67,6 +67,16 @@ impl Upkeep {
         eden.give_blocks(file, span.offset, Change::ToDisks).await
     }
 
+    /// Codes a fitted span again. The shard may choose a wider or stronger layout than `to`, but no other one.
+    pub async fn refit(&self, file: InodeId, span: &Span, to: pb::SpanLayout) -> Result<()> {
+        let stored = StoredSpan::from_wire(span.clone()).map_err(ClientError::protocol)?;
+        let (storage, first_block) = stored.refitted(to).map_err(ClientError::protocol)?;
+        let beside = self.client.directory_with(InodeId::ROOT, pb::Policies::default(), "/")?;
+        let eden = self.store_again(file, span, storage, &beside).await?;
+        let change = |blocks| Change::Refit(pb::Refit { blocks: Some(blocks), first_block: first_block.0 });
+        eden.give_blocks(file, span.offset, change).await
+    }
+
     /// Reads a span, and begins to write it into an eden file.
     async fn store_again(
         &self,
@@ -81,11 +91,8 @@ impl Upkeep {
         let prepared = coding.await.map_err(ClientError::protocol)??;
         // The eden file must be on the shard of the file.
         let beside = Directory { inode: file, ..beside.clone() };
-        let mut eden = EdenFile::new(
-            &beside,
-            format!("inode {file}, copied to another tier").into(),
-            Default::default(),
-        );
+        let mut eden =
+            EdenFile::new(&beside, format!("inode {file}, stored again").into(), Default::default());
         eden.push(prepared, &mut Spare::default()).await?;
         Ok(eden)
     }
@@ -154,7 +161,7 @@ impl Upkeep {
         self.swap_span(file, span, Change::DropCopy(object.block)).await
     }
 
-    async fn swap_span(&self, file: InodeId, span: &Span, change: Change) -> Result<()> {
+    pub(super) async fn swap_span(&self, file: InodeId, span: &Span, change: Change) -> Result<()> {
         let op =
             write_op::Op::SwapSpan(pb::SwapSpan { file: file.0, offset: span.offset, change: Some(change) });
         by_path::done(self.client.shared.write_one(file, op).await?, &format_args!("inode {file}"))

@@ -43,6 +43,12 @@ pub fn failed(error: ClientError) -> S3Error {
             false => with_code("InternalError", "the gateway's log has the reason".to_owned()),
         };
     };
+    if error.is_full() {
+        // S3 has no code for it. SDKs do not repeat a request after this status.
+        let mut full = with_code("InsufficientStorage", "the cluster is full".to_owned());
+        full.set_status_code(StatusCode::INSUFFICIENT_STORAGE);
+        return full;
+    }
     let code = match kind {
         Refusal::PermissionDenied => "AccessDenied",
         Refusal::NameTooLong | Refusal::TooDeep => "KeyTooLongError",

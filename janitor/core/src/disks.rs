@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use eggs_proto::{BlockServiceId, address, flags, pb};
+use eggs_proto::hardware::Hardware;
+use eggs_proto::{BlockServiceId, address, flags, pb, spread};
 
 /// Whether a disk's blocks can be had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,21 +77,51 @@ impl Disk {
 
 /// All disks, by id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Disks(BTreeMap<BlockServiceId, Disk>);
+pub struct Disks {
+    all: BTreeMap<BlockServiceId, Disk>,
+    /// Of those that share one.
+    drives: BTreeMap<u64, u64>,
+    hardware: Hardware,
+}
 
 impl Disks {
     pub fn of(map: &pb::ClusterMapReply) -> Disks {
-        map.block_services.iter().map(|info| (BlockServiceId(info.id), Disk::of(info))).collect()
+        let sharing = map.block_services.iter().filter(|info| info.drive() != info.id);
+        Disks {
+            all: map.block_services.iter().map(|info| (BlockServiceId(info.id), Disk::of(info))).collect(),
+            drives: sharing.map(|info| (info.id, info.drive())).collect(),
+            hardware: Hardware::of(map),
+        }
+    }
+
+    pub fn hardware(&self) -> &Hardware {
+        &self.hardware
+    }
+
+    /// A number that is equal for the disks of one drive.
+    pub fn drive(&self, disk: u64) -> u64 {
+        self.drives.get(&disk).copied().unwrap_or(disk)
+    }
+
+    /// How many of these blocks are on the drive of a disk.
+    pub fn on_drive(&self, blocks: &[pb::Block], disk: u64) -> usize {
+        blocks.iter().filter(|block| self.drive(block.block_service) == self.drive(disk)).count()
+    }
+
+    /// `None`: the span has no blocks on disks.
+    pub fn shape(&self, span: &pb::Span) -> Option<pb::Shape> {
+        let domain_of = |disk| self.get(BlockServiceId(disk)).map(|disk| &disk.failure_domain);
+        spread::shape_on_drives(span, domain_of, |disk| self.drive(disk)).map(|(shape, _)| shape)
     }
 
     pub fn get(&self, id: BlockServiceId) -> Option<&Disk> {
-        self.0.get(&id)
+        self.all.get(&id)
     }
 
     /// Whether there is such a disk here; 0, which is none, counts. One that there is not was forgotten, or is newer than the map
     /// these are of: who forgets something for it asks for the map again first.
     pub fn knows(&self, id: BlockServiceId) -> bool {
-        id.0 == 0 || self.0.contains_key(&id)
+        id.0 == 0 || self.all.contains_key(&id)
     }
 
     /// One that is not known is gone: the registry forgets no disk that exists. See [`Disks::knows`].
@@ -103,15 +134,15 @@ impl Disks {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (BlockServiceId, &Disk)> {
-        self.0.iter().map(|(&id, disk)| (id, disk))
+        self.all.iter().map(|(&id, disk)| (id, disk))
     }
 
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.all.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.all.is_empty()
     }
 
     /// Whether, since these were looked at, another disk is to be emptied, or one that was to be emptied is gone: what can be
@@ -131,7 +162,7 @@ impl Disks {
 
 impl FromIterator<(BlockServiceId, Disk)> for Disks {
     fn from_iter<I: IntoIterator<Item = (BlockServiceId, Disk)>>(disks: I) -> Disks {
-        Disks(disks.into_iter().collect())
+        Disks { all: disks.into_iter().collect(), ..Disks::default() }
     }
 }
 
@@ -165,7 +196,7 @@ pub(crate) mod tests {
     pub(crate) fn span(on: &[u64]) -> pb::Span {
         let block = |(block, &block_service)| pb::Block { block_service, block, ..pb::Block::default() };
         let (parity, blocks) = (on.len() as u32 - 1, (100..).zip(on).map(block).collect());
-        let blocks = pb::Blocks { data: 1, parity, stripes: 1, cell_size: 1, blocks, copy: None };
+        let blocks = pb::Blocks { data: 1, parity, stripes: 1, cell_size: 1, blocks, copy: None, fit: 0 };
         pb::Span { storage_class: 2, blocks: Some(blocks), ..pb::Span::default() }
     }
 

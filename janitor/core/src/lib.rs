@@ -30,6 +30,7 @@
 //!   and never to a failure domain where more blocks of its span are than in the one it leaves.
 //! - **JA-8** Spreading terminates: a block moves only to a failure domain that has at least two fewer blocks of its span
 //!   than the one it leaves. So every move leaves fewer pairs of blocks that share a domain, and rebalancing adds no pairs.
+//!   Or it moves to such a drive, without making a pair in a domain.
 //!   Spans that need repair, or have blocks that are away, do not move.
 //! - **JA-10** For any number of janitors, each span is in exactly one share. While shares change, work may wait or be done
 //!   twice, and nothing else.
@@ -47,6 +48,8 @@
 //! - **JA-16** Expiry unlinks a name only if it still leads to the inode that was due. The janitor reads the entry, the policy and the way
 //!   from the root in the seconds before. It deletes nothing while collection is paused, or in the copy of a follower, and
 //!   no file that a client has reported as open.
+//! - **JA-17** A fitted span is coded again only so that it survives more, or as much in a wider stripe, or because a repair finds no
+//!   drive for a block. Only then may it survive less than it was written for, and only if the cluster has fewer drives for good.
 //!
 //! Spans move to buckets, and trees are exported there:
 //!
@@ -117,6 +120,7 @@ pub mod parts;
 pub mod passes;
 pub mod queue;
 pub mod rebalance;
+pub mod refit;
 pub mod risk;
 pub mod rounds;
 pub mod scrub;

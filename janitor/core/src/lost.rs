@@ -1,6 +1,6 @@
 //! When disks that are away are given up (JA-4).
 //!
-//! What is away at once is counted by its causes: one broken disk is one, and so is a host that is away with all of its
+//! What is away at once is counted by its causes: one broken drive is one, and so is a host that is away with all of its
 //! disks. More causes at once than [`Limits`] allow look like a network that was cut, and then nothing is given up.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +52,7 @@ impl Limits {
     /// still.
     fn allow(&self, disks: &Disks, missing: &BTreeSet<BlockServiceId>) -> bool {
         let allowed = self.allowed(disks.len());
-        if missing.len() <= allowed {
+        if BTreeSet::from_iter(missing.iter().map(|id| disks.drive(id.0))).len() <= allowed {
             return true;
         }
         let hosts = hosts(disks, missing);

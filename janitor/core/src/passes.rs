@@ -1,4 +1,4 @@
-//! Decides from the shards' counts which under-spread spans are worth listing, without reading a file (JA-9).
+//! Decides from the shards' counts which spans are worth listing to spread or refit them, without reading a file (JA-9).
 //!
 //! A pass lists the files of one shape. On three hosts nearly every span is crowded for good, so most shapes never get one.
 //! Times are those since the janitor started.
@@ -8,35 +8,45 @@ use std::time::Duration;
 
 use eggs_proto::{BlockServiceId, pb, spread};
 
-use crate::Share;
 use crate::disks::{Disk, Disks, Presence};
+use crate::{Share, refit};
 
 /// The pause before a shape is listed again. It doubles while passes move nothing.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// Whether the disks that take blocks have a better place for every span of this shape.
+/// Whether the disks that take blocks have a better place or layout for every span of this shape.
 pub fn is_movable(shape: &pb::Shape, disks: &Disks) -> bool {
-    shape.can_be_evened(&in_domains(shape, disks, has_room))
+    let can_be_evened = shape.can_be_evened(&in_domains(shape, disks, has_room));
+    can_be_evened && !disks.hardware().needs_crowding(shape) || refit::is_due(shape, disks)
 }
 
 /// Whether they may have one for some: that depends on which disks have the span's blocks.
 fn may_be_movable(shape: &pb::Shape, disks: &Disks) -> bool {
-    shape.can_be_evened(&in_domains(shape, disks, |disk| disk.presence() == Presence::Here))
+    let is_here = |disk: &Disk| disk.presence() == Presence::Here;
+    let mut on_drives = BTreeMap::<u64, u32>::new();
+    for (id, _) in disks.iter().filter(|(_, disk)| disk.storage_class == shape.storage_class && is_here(disk))
+    {
+        *on_drives.entry(disks.drive(id.0)).or_default() += 1;
+    }
+    let by_drives = pb::Shape { in_domains: shape.on_drives.clone(), ..shape.clone() };
+    shape.can_be_evened(&in_domains(shape, disks, is_here))
+        || by_drives.can_be_evened(&Vec::from_iter(on_drives.into_values()))
 }
 
 pub(crate) fn has_room(disk: &Disk) -> bool {
     spread::has_room(disk.flags, disk.read_only, disk.available_bytes, disk.capacity_bytes)
 }
 
-/// How many such disks of the shape's class each failure domain has.
+/// How many such disks of the shape's class each failure domain has. For a fitted one, those of one drive count once.
 fn in_domains(shape: &pb::Shape, disks: &Disks, counts: impl Fn(&Disk) -> bool) -> Vec<u32> {
-    let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
-    for (_, disk) in
+    let mut domains: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
+    for (id, disk) in
         disks.iter().filter(|(_, disk)| disk.storage_class == shape.storage_class && counts(disk))
     {
-        *domains.entry(&disk.failure_domain).or_default() += 1;
+        let place = if shape.is_fitted() { disks.drive(id.0) } else { id.0 };
+        domains.entry(&disk.failure_domain).or_default().insert(place);
     }
-    domains.into_values().collect()
+    domains.values().map(|places| places.len() as u32).collect()
 }
 
 /// What a pass has done.
@@ -73,7 +83,7 @@ impl Passes {
         Passes { pause_max, takers: BTreeSet::new(), past: Vec::new() }
     }
 
-    /// The shape to list now, if any. Exposed ones come first, and only they do not wait for repairs.
+    /// The shape to list now, if any. Urgent ones come first, and only they do not wait for repairs.
     pub fn next<'a>(
         &mut self,
         counts: &'a pb::SpanCounts,
@@ -94,12 +104,13 @@ impl Passes {
             }
         };
         let all = counts.shapes.iter().filter_map(|count| Some((count.shape.as_ref()?, count)));
-        let due =
-            all.filter(|(shape, count)| (shape.is_exposed() || !is_repairing) && is_due(shape, count.spans));
+        let due = all.filter(|(shape, count)| {
+            (refit::is_urgent(shape, disks) || !is_repairing) && is_due(shape, count.spans)
+        });
         // Of equals the one that has waited longest, so that none starves.
         let ended =
             |shape: &pb::Shape| self.past.iter().find(|past| past.shape == *shape).map(|past| past.ended);
-        due.min_by_key(|(shape, _)| (!shape.is_exposed(), ended(shape))).map(|(_, count)| count)
+        due.min_by_key(|(shape, _)| (!refit::is_urgent(shape, disks), ended(shape))).map(|(_, count)| count)
     }
 
     /// The files that a pass takes. If no janitor has moved exposed spans since the last pass began, it takes those of all shares,
@@ -149,10 +160,19 @@ mod tests {
     fn counts(shapes: &[(&[u32], u64)]) -> pb::SpanCounts {
         let count = |&(in_domains, spans): &(&[u32], u64)| {
             let in_domains = in_domains.to_vec();
-            let shape = pb::Shape { storage_class: 2, data: 4, parity: 2, in_domains, on_disks: Vec::new() };
+            let shape = pb::Shape {
+                storage_class: 2,
+                data: 4,
+                parity: 2,
+                in_domains,
+                on_disks: Vec::new(),
+                fit: 0,
+                is_small: false,
+                on_drives: Vec::new(),
+            };
             pb::ShapeCount { shape: Some(shape), spans, files: spans }
         };
-        pb::SpanCounts { shapes: shapes.iter().map(count).collect(), needed: Vec::new() }
+        pb::SpanCounts { shapes: shapes.iter().map(count).collect(), needed: Vec::new(), root_policies: None }
     }
 
     /// The passes of 100 s, none of which moves anything: the second, and the most blocks in one domain.

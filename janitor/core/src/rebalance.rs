@@ -211,7 +211,7 @@ impl<'a> Choice<'a> {
 }
 
 /// Whether a block of a span can move from a disk to one of these: to one that has no block of the span, and where it shares
-/// its failure domain with no more of them than now (JA-7).
+/// its failure domain and its drive with no more of them than now (JA-7).
 pub fn can_move(span: &pb::Span, disks: &Disks, from: BlockServiceId, to: &[BlockServiceId]) -> bool {
     let blocks = span.blocks.as_ref().map_or(&[][..], |blocks| &blocks.blocks);
     let domain = |id: BlockServiceId| disks.get(id).map(|disk| &disk.failure_domain);
@@ -220,7 +220,13 @@ pub fn can_move(span: &pb::Span, disks: &Disks, from: BlockServiceId, to: &[Bloc
         holders.filter(|&holder| domain(holder) == domain(id)).count()
     };
     let holds = |id: BlockServiceId| blocks.iter().any(|block| block.block_service == id.0);
-    to.iter().any(|&id| !holds(id) && (domain(id) == domain(from) || sharing(id) < sharing(from)))
+    let is_fitted = span.blocks.as_ref().is_some_and(|blocks| blocks.fit() != pb::Fit::Exact);
+    let on_drive_max = if is_fitted { 1 } else { disks.on_drive(blocks, from.0) };
+    to.iter().any(|&id| {
+        !holds(id)
+            && disks.on_drive(blocks, id.0) < on_drive_max
+            && (domain(id) == domain(from) || sharing(id) < sharing(from))
+    })
 }
 
 /// In parts per thousand.

@@ -5,12 +5,14 @@
 //! A move takes a block out of a domain with `n` of them to one with at most `n - 2`: it takes `n - 1` pairs away and adds
 //! at most `n - 2`. So whichever disk of those the shard takes, there are fewer pairs, and it comes to rest; where nobody has
 //! any two domains that differ by two, nothing moves.
+//!
+//! Drives with several disks are then evened in the same way, as far as that makes no pair in a domain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use eggs_proto::text::thousands;
-use eggs_proto::{BlockId, BlockServiceId, pb, spread};
+use eggs_proto::{BlockId, BlockServiceId, pb};
 
 use crate::disks::{Disk, Disks};
 use crate::need::Need;
@@ -61,30 +63,35 @@ pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, Bloc
     if need.any() || !need.away.is_empty() {
         return None;
     }
-    let blocks = &span.blocks.as_ref()?.blocks;
-    let (mut on_disk, mut in_domain) = (BTreeMap::<u64, usize>::new(), BTreeMap::<&str, usize>::new());
-    for block in blocks {
-        *on_disk.entry(block.block_service).or_default() += 1;
-        *in_domain.entry(domain_of(disks, BlockServiceId(block.block_service))?).or_default() += 1;
+    let (blocks, shape) = (&span.blocks.as_ref()?.blocks, disks.shape(span)?);
+    if !shape.is_under_spread() || disks.hardware().needs_crowding(&shape) {
+        return None;
     }
-    let crowd = |block: &pb::Block| {
-        let domain = domain_of(disks, BlockServiceId(block.block_service)).unwrap_or_default();
-        (in_domain.get(domain).copied().unwrap_or(0), on_disk.get(&block.block_service).copied().unwrap_or(0))
+    let domain = |disk: u64| domain_of(disks, BlockServiceId(disk));
+    let mut in_domain = BTreeMap::<&str, usize>::new();
+    for block in blocks {
+        *in_domain.entry(domain(block.block_service)?).or_default() += 1;
+    }
+    let in_domain = |disk: u64| domain(disk).and_then(|domain| in_domain.get(domain).copied()).unwrap_or(0);
+    let on_drive = |disk: u64| disks.on_drive(blocks, disk);
+    let best_move = |crowd: &dyn Fn(u64) -> usize, allows: &dyn Fn(u64, u64) -> bool| {
+        let holders = (0u32..).zip(blocks.iter().map(|block| block.block_service));
+        // Of several the last: parity moves rather than data.
+        let (index, from) = holders.max_by_key(|&(index, disk)| (crowd(disk), on_drive(disk), index))?;
+        let giver = disks.get(BlockServiceId(from))?;
+        let takes = |to: u64, disk: &Disk| {
+            disk.storage_class == span.storage_class
+                && blocks.iter().all(|block| block.block_service != to)
+                && (on_drive(to) == 0 || !shape.is_fitted())
+                && crowd(to) + 2 <= crowd(from)
+                && allows(from, to)
+                && fits(disk, giver, need.block_bytes)
+        };
+        let to = Vec::from_iter(disks.iter().filter(|&(id, disk)| takes(id.0, disk)).map(|(id, _)| id));
+        (!to.is_empty()).then(|| BlockMove { need: Need { copy: vec![index], ..need.clone() }, to })
     };
-    // Of several the last: parity moves rather than data.
-    let (index, leaving) = (0u32..).zip(blocks).max_by_key(|(index, block)| (crowd(block), *index))?;
-    let (sharing, _) = crowd(leaving);
-    let from = disks.get(BlockServiceId(leaving.block_service))?;
-    let used = |disk: &Disk| in_domain.get(&disk.failure_domain[..]).copied().unwrap_or(0);
-    let takes = |id: BlockServiceId, disk: &Disk| {
-        disk.storage_class == span.storage_class
-            && !on_disk.contains_key(&id.0)
-            && used(disk) + 2 <= sharing
-            && fits(disk, from, need.block_bytes)
-    };
-    let to: Vec<BlockServiceId> =
-        disks.iter().filter(|&(id, disk)| takes(id, disk)).map(|(id, _)| id).collect();
-    (!to.is_empty()).then(|| BlockMove { need: Need { copy: vec![index], ..need }, to })
+    let makes_no_pair = |from, to| domain(from) == domain(to) || in_domain(to) < in_domain(from);
+    best_move(&in_domain, &|_, _| true).or_else(|| best_move(&on_drive, &makes_no_pair))
 }
 
 /// A disk that is down to its reserve keeps it for new blocks, unless the source is as full. Spreading must not stop short of the
@@ -96,8 +103,7 @@ fn fits(disk: &Disk, from: &Disk, block_bytes: u64) -> bool {
 
 /// Whether a span would be lost with one failure domain.
 pub fn is_exposed(span: &pb::Span, disks: &Disks) -> bool {
-    spread::shape(span, |disk| domain_of(disks, BlockServiceId(disk)))
-        .is_some_and(|(shape, _)| shape.is_exposed())
+    disks.shape(span).is_some_and(|shape| shape.is_exposed())
 }
 
 /// Numbers of spans that have blocks.
@@ -107,7 +113,7 @@ pub struct Tally {
     /// The two kinds of under-spread ones: see [`spread`].
     pub crowded: u64,
     pub exposed: u64,
-    /// Those among them that can be spread better now.
+    /// The spans that can be spread better now, or get a better layout.
     pub movable: u64,
 }
 
@@ -125,7 +131,7 @@ impl Tally {
 
     /// Adds a span that was read, and has moved if it could.
     pub fn add(&mut self, span: &pb::Span, disks: &Disks) {
-        if let Some((shape, _)) = spread::shape(span, |disk| domain_of(disks, BlockServiceId(disk))) {
+        if let Some(shape) = disks.shape(span) {
             self.count(&shape, 1, false);
         }
     }
@@ -258,7 +264,7 @@ mod tests {
     }
 
     fn shape(span: &pb::Span, disks: &Disks) -> pb::Shape {
-        spread::shape(span, |disk| domain_of(disks, BlockServiceId(disk))).unwrap().0
+        eggs_proto::spread::shape(span, |disk| domain_of(disks, BlockServiceId(disk))).unwrap().0
     }
 
     /// Pairs of blocks on a disk, and in a domain.
@@ -296,7 +302,7 @@ mod tests {
             prop_assert_eq!((shape.spare_domains() + 1, shape.spare_disks() as usize), (fewest, parity));
         }
 
-        /// JA-8: wherever the shard puts the block, fewer share a domain and no more a disk; at rest no domain with room has
+        /// JA-8: wherever the shard puts the block, fewer share a domain or a disk, and no more the other; at rest no domain with room has
         /// two blocks less than another.
         #[test]
         fn every_move_makes_it_better_and_it_comes_to_rest(
@@ -316,7 +322,7 @@ mod tests {
                 choices = choices.rotate_left(7) ^ 0x9e37;
                 span.blocks.as_mut().unwrap().blocks[need.copy[0] as usize].block_service = to.0;
                 let now = pairs(&span, &disks);
-                prop_assert!(now.0 <= before.0 && now.1 < before.1, "{before:?} {now:?}");
+                prop_assert!(now.0 <= before.0 && now.1 <= before.1 && now != before, "{before:?} {now:?}");
                 before = now;
             }
             let holders: Vec<u64> = span.blocks.unwrap().blocks.iter().map(|block| block.block_service).collect();

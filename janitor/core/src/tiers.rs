@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use eggs_client_core::layout::Storage;
 use eggs_client_core::needs::redundancy::{Claim, back_on_disks};
+use eggs_proto::hardware::Request;
 use eggs_proto::policy::class_name;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
 
@@ -104,7 +105,9 @@ pub fn storage_on_return(
             |disk: &&Disk| disk.takes_blocks() && disk.available_bytes >= layout.block_size().into();
         let found = of_class(*storage_class).filter(has_room).count();
         let needed = layout.data() + layout.parity();
-        if found < needed {
+        let fits =
+            |fitting| disks.hardware().fit(&Request::new(size, (*storage_class).into(), fitting)).is_ok();
+        if !layout.fitting().map_or(found >= needed, fits) {
             let class = class_name((*storage_class).into());
             return Err(format!(
                 "it needs room on {needed} {class} disks to leave the last bucket, and finds {found}"

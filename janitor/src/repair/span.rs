@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::Placement;
 use eggs_client::{ClientError, Refusal, Span};
+use eggs_janitor_core::rebalance::can_move;
 use eggs_janitor_core::spread::step;
 use eggs_janitor_core::tiers::{returns_to_disks, storage_on_return};
 use eggs_janitor_core::{Need, SpanKey};
@@ -14,6 +15,7 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 
 use crate::claims::RecentClaims;
 use crate::context::Context;
+use crate::refit;
 
 /// How often a block is placed elsewhere after it could not be written. Then the span waits for the next round.
 const TRIES: usize = 3;
@@ -62,7 +64,12 @@ pub(crate) async fn fix(
         }
         Wanted { need, only: Vec::new() }
     };
-    let fixed = replace(context, key, wanted).await?;
+    let fixed = match replace(context, key, wanted).await {
+        Err(error) if error.refusal() == Some(Refusal::NoSpace) => {
+            return refit::narrow(context, key, bad, claims).await?.ok_or(error);
+        }
+        fixed => fixed?,
+    };
     let Some((span, block_bytes)) = returning else { return Ok(fixed) };
     match return_to_disks(context, key.file, &span, claims).await {
         Ok(()) => Ok(Fixed {
@@ -108,7 +115,16 @@ pub(crate) async fn relieve(
     only: &[u64],
 ) -> Result<Fixed, ClientError> {
     let disks = context.disks();
-    let wanted = |span: &Span| Wanted { need: Need::to_leave(span, &disks, from), only: only.to_vec() };
+    let wanted = |span: &Span| {
+        let only = Vec::from_iter(
+            only.iter().copied().filter(|&to| can_move(span, &disks, from, &[BlockServiceId(to)])),
+        );
+        if only.is_empty() {
+            Wanted::default()
+        } else {
+            Wanted { need: Need::to_leave(span, &disks, from), only }
+        }
+    };
     replace(context, key, wanted).await
 }
 

@@ -92,3 +92,22 @@ pub(super) async fn rewrite(
     metrics::counter!("eggs_janitor_restriped_bytes_total").increment(written);
     Ok(Outcome::Written(written))
 }
+
+/// For a file that has the layout of its directory: makes its spans fitted or exact, too. They stay exact if another place asks for that.
+pub(super) async fn follow_fit(
+    context: &Context,
+    claims: &RecentClaims,
+    directory: &Directory,
+    entry: &Entry,
+) -> Result<(), ClientError> {
+    let spans = context.upkeep.spans_of_other_fit(entry.target, directory).await?;
+    if spans.is_empty() {
+        return Ok(());
+    }
+    let claims = claims.on(context, entry.target, Some((directory.inode(), entry))).await?;
+    let fit_max = eggs_janitor_core::refit::fit_max(&claims);
+    for (span, fit) in spans.iter().filter(|(_, fit)| *fit <= fit_max) {
+        context.upkeep.set_fit(entry.target, span, *fit).await?;
+    }
+    Ok(())
+}

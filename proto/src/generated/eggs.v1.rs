@@ -247,6 +247,9 @@ pub struct Retention {
     /// Here for the same reason. The nearest directory that has it counts.
     #[prost(message, optional, tag = "520")]
     pub versioning: ::core::option::Option<Versioning>,
+    /// Here for the same reason. No directory stores it.
+    #[prost(message, optional, boxed, tag = "600")]
+    pub defaults: ::core::option::Option<::prost::alloc::boxed::Box<Defaults>>,
 }
 /// Limits what lives below a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -414,6 +417,8 @@ pub struct Blocks {
     /// The same bytes as one block in a bucket. Only spans of published files that are on disks have one.
     #[prost(message, optional, boxed, tag = "170")]
     pub copy: ::core::option::Option<::prost::alloc::boxed::Box<Blocks>>,
+    #[prost(enumeration = "Fit", tag = "600")]
+    pub fit: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Block {
@@ -442,6 +447,14 @@ pub struct Shape {
     /// The same of disks.
     #[prost(uint32, repeated, tag = "5")]
     pub on_disks: ::prost::alloc::vec::Vec<u32>,
+    /// From level 5 on: the same of drives. Empty if it is that of the disks.
+    #[prost(uint32, repeated, tag = "600")]
+    pub on_drives: ::prost::alloc::vec::Vec<u32>,
+    #[prost(enumeration = "Fit", tag = "601")]
+    pub fit: i32,
+    /// It is fitted, and so short that it stays a mirror.
+    #[prost(bool, tag = "602")]
+    pub is_small: bool,
 }
 /// The spans with blocks of all files, also deleted ones and those in writing, by how they are spread.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -450,6 +463,9 @@ pub struct SpanCounts {
     pub shapes: ::prost::alloc::vec::Vec<ShapeCount>,
     #[prost(message, repeated, tag = "2")]
     pub needed: ::prost::alloc::vec::Vec<DomainFiles>,
+    /// From the shard of the root directory: those of its policies that decide how much can be stored.
+    #[prost(message, optional, boxed, tag = "600")]
+    pub root_policies: ::core::option::Option<::prost::alloc::boxed::Box<Policies>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShapeCount {
@@ -479,6 +495,9 @@ pub struct DiskDomains {
     /// `eggs_proto::spread::domain_id`, one for each of `disks`.
     #[prost(fixed64, repeated, tag = "2")]
     pub domains: ::prost::alloc::vec::Vec<u64>,
+    /// Level 5: `BlockServiceInfo::drive`, one for each of `disks`. Empty: each disk is a drive.
+    #[prost(fixed64, repeated, tag = "600")]
+    pub drives: ::prost::alloc::vec::Vec<u64>,
 }
 /// Who replicates a group since a log index.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -673,6 +692,36 @@ pub struct VersionState {
     #[prost(bool, tag = "5")]
     pub has_legal_hold: bool,
 }
+/// The limits of that choice for a new span.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fitting {
+    #[prost(enumeration = "Fit", tag = "1")]
+    pub fit: i32,
+    #[prost(uint32, tag = "2")]
+    pub parity_min: u32,
+    #[prost(uint32, tag = "3")]
+    pub data_min: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpanLayout {
+    #[prost(uint32, tag = "1")]
+    pub storage_class: u32,
+    #[prost(uint32, tag = "2")]
+    pub data: u32,
+    #[prost(uint32, tag = "3")]
+    pub parity: u32,
+}
+/// The policies that a client has filled in because nobody has set them (`eggs_proto::policy::complete`).
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Defaults {
+    #[prost(message, optional, tag = "1")]
+    pub span: ::core::option::Option<SpanPolicy>,
+    #[prost(message, optional, tag = "2")]
+    pub block: ::core::option::Option<BlockPolicy>,
+    /// The least parity of fitted spans.
+    #[prost(uint32, tag = "3")]
+    pub parity_min: u32,
+}
 /// What a program must know of a refusal beyond its code. The code stays as released programs expect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -812,6 +861,38 @@ impl TicketKind {
             "TICKET_BLOCK" => Some(Self::TicketBlock),
             "TICKET_LENDER" => Some(Self::TicketLender),
             "TICKET_IDENTITY" => Some(Self::TicketIdentity),
+            _ => None,
+        }
+    }
+}
+/// What the cluster may choose for a span, now and later (`eggs_proto::hardware`). Only exact spans exist below level 5.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Fit {
+    Exact = 0,
+    /// The numbers of its blocks.
+    InClass = 1,
+    /// Also their class. A span of FLASH or HDD may have blocks on both.
+    AnyClass = 2,
+}
+impl Fit {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Exact => "FIT_EXACT",
+            Self::InClass => "FIT_IN_CLASS",
+            Self::AnyClass => "FIT_ANY_CLASS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FIT_EXACT" => Some(Self::Exact),
+            "FIT_IN_CLASS" => Some(Self::InClass),
+            "FIT_ANY_CLASS" => Some(Self::AnyClass),
             _ => None,
         }
     }
@@ -2811,6 +2892,12 @@ pub struct ReservedLayout {
     pub data: u32,
     #[prost(uint32, tag = "3")]
     pub parity: u32,
+    /// Level 5. It is refused if another layout fits the drives now.
+    #[prost(message, optional, tag = "600")]
+    pub fitting: ::core::option::Option<Fitting>,
+    /// As in Shape.
+    #[prost(bool, tag = "601")]
+    pub is_small: bool,
 }
 /// What StartEden would have said of a file whose blocks were written to reserved places.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2903,6 +2990,10 @@ pub struct NewBlocks {
     /// The writer can use a bucket instead. If the disks have no room beside their reserve, the span is left out, and no blocks are answered.
     #[prost(bool, tag = "170")]
     pub spills: bool,
+    /// Level 5. If another layout fits the drives now, the span is left out, and `EdenReply.layout` names that. `avoid` is then only a wish,
+    /// unless the span comes `instead` of another one.
+    #[prost(message, optional, tag = "600")]
+    pub fitting: ::core::option::Option<Fitting>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NewBlock {
@@ -2922,6 +3013,9 @@ pub struct ReplaceBlocks {
     pub indexes: ::prost::alloc::vec::Vec<u32>,
     #[prost(fixed64, repeated, tag = "4")]
     pub avoid: ::prost::alloc::vec::Vec<u64>,
+    /// The writer can choose a narrower layout, so it does not wait for disks after a refusal. Shards ignore this.
+    #[prost(bool, tag = "600")]
+    pub may_narrow: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertifySpan {
@@ -2945,6 +3039,9 @@ pub struct EdenReply {
     /// Blocks of the span share a failure domain, because there was no choice.
     #[prost(bool, tag = "5")]
     pub under_spread: bool,
+    /// A fitted span was left out, and should be sent again in this layout.
+    #[prost(message, optional, tag = "600")]
+    pub layout: ::core::option::Option<SpanLayout>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlacedBlock {
@@ -3730,7 +3827,7 @@ pub struct SwapSpan {
     /// Where the span begins.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    #[prost(oneof = "swap_span::Change", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "swap_span::Change", tags = "3, 4, 5, 6, 600, 601")]
     pub change: ::core::option::Option<swap_span::Change>,
 }
 /// Nested message and enum types in `SwapSpan`.
@@ -3747,7 +3844,21 @@ pub mod swap_span {
         /// From level 4 on: blocks on disks replace the object of a span that is only in a bucket.
         #[prost(message, tag = "6")]
         ToDisks(super::AddCopy),
+        /// From level 5 on.
+        #[prost(message, tag = "600")]
+        Refit(super::Refit),
+        #[prost(enumeration = "super::Fit", tag = "601")]
+        SetFit(i32),
     }
+}
+/// Other blocks on disks replace those of a fitted span. Its copy in a bucket stays.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Refit {
+    #[prost(message, optional, tag = "1")]
+    pub blocks: ::core::option::Option<AddCopy>,
+    /// Of the span for which the new layout was chosen.
+    #[prost(fixed64, tag = "2")]
+    pub first_block: u64,
 }
 /// An eden file of the same shard whose only span is in progress, with the same size and CRC. It ends with this.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6288,7 +6399,7 @@ pub struct RegistryRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301, 430, 431, 432, 433, 434, 435, 436, 437, 438, 520"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301, 430, 431, 432, 433, 434, 435, 436, 437, 438, 520, 600"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -6431,6 +6542,9 @@ pub mod registry_request {
         OpenShareLink(super::OpenShareLink),
         #[prost(message, tag = "520")]
         AllowLock(super::AllowLock),
+        /// From level 5 on.
+        #[prost(message, tag = "600")]
+        SetLosses(super::SetLosses),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6733,6 +6847,14 @@ pub struct BlockServiceInfo {
     pub is_encrypted: bool,
     #[prost(uint64, tag = "380")]
     pub blocks_max: u64,
+    #[prost(uint32, tag = "600")]
+    pub write_micros: u32,
+    /// Its writes take far longer than is usual in its class.
+    #[prost(bool, tag = "601")]
+    pub is_slow: bool,
+    /// Level 5: the oldest disk of its drive, if that is another one.
+    #[prost(fixed64, tag = "602")]
+    pub shares_drive_with: u64,
 }
 /// When the janitor gives up a disk that is away, so that its blocks are rebuilt, or why it does not.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6819,6 +6941,9 @@ pub struct ClusterMapReply {
     /// The cluster has or had a quota, so shards and the coordinator need credit for what grows below one.
     #[prost(bool, tag = "450")]
     pub has_quotas: bool,
+    /// Absent below level 5.
+    #[prost(message, optional, tag = "600")]
+    pub layouts: ::core::option::Option<Layouts>,
 }
 /// What the leaders of all shards have counted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7018,6 +7143,9 @@ pub struct BlockServiceReport {
     /// It takes no more blocks than this, since its index is in memory. 0: there is no limit, or it is not known.
     #[prost(uint64, tag = "380")]
     pub blocks_max: u64,
+    /// How long a flush or the write of one MiB has recently taken. 0: not known.
+    #[prost(uint32, tag = "600")]
+    pub write_micros: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Registered {
@@ -8435,6 +8563,36 @@ pub struct ShareLinks {
     /// In the answer to OpenShareLink: the maker's present pass, lowered to that of a reader.
     #[prost(message, optional, tag = "2")]
     pub pass: ::core::option::Option<Pass>,
+}
+/// How many drives the files without a policy `span` should be able to lose.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetLosses {
+    /// Absent: it follows the number of drives.
+    #[prost(uint32, optional, tag = "1")]
+    pub losses: ::core::option::Option<u32>,
+}
+/// How spans are stored where no policy says so.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Layouts {
+    /// As in SetLosses.
+    #[prost(uint32, optional, tag = "1")]
+    pub losses: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "2")]
+    pub any_class: ::core::option::Option<UsualLayouts>,
+    /// Where a policy names the class.
+    #[prost(message, repeated, tag = "3")]
+    pub classes: ::prost::alloc::vec::Vec<UsualLayouts>,
+}
+/// The layouts while all drives are there and have room. Absent: there are no disks.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UsualLayouts {
+    #[prost(message, optional, tag = "1")]
+    pub small: ::core::option::Option<SpanLayout>,
+    #[prost(message, optional, tag = "2")]
+    pub large: ::core::option::Option<SpanLayout>,
+    /// Of one class.
+    #[prost(uint32, tag = "3")]
+    pub disks: u32,
 }
 /// What a store holds: one data directory of a daemon. Its id is made with the directory; an empty disk in
 /// the place of an old one is another store.
@@ -10762,6 +10920,9 @@ pub struct ChosenOp {
     /// From level 4 on, of LinkEden: the least parity that the quotas allow.
     #[prost(uint32, tag = "431")]
     pub parity_min: u32,
+    /// Level 5: as in EdenReply.
+    #[prost(message, optional, tag = "600")]
+    pub layout: ::core::option::Option<SpanLayout>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CrossdirCommand {
@@ -10877,7 +11038,7 @@ pub struct RegistryCommand {
     pub audit: ::core::option::Option<AuditEntry>,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520, 600"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -10976,6 +11137,9 @@ pub mod registry_command {
         /// Raises RegistryMetaRow.objects_locked_until to this instant.
         #[prost(fixed64, tag = "520")]
         RaiseObjectsLockedUntil(u64),
+        /// Level 5.
+        #[prost(message, tag = "600")]
+        SetLosses(super::SetLosses),
     }
 }
 /// Ends the passes of the oldest epoch.
@@ -11767,6 +11931,9 @@ pub struct RegistryMetaRow {
     /// Level 4: no version is locked beyond this instant (AllowLock).
     #[prost(fixed64, tag = "520")]
     pub objects_locked_until: u64,
+    /// Level 5: as in SetLosses.
+    #[prost(uint32, optional, tag = "600")]
+    pub losses: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedUser {
@@ -11845,6 +12012,9 @@ pub struct BlockServiceRow {
     pub used_bytes: u64,
     #[prost(uint64, tag = "11")]
     pub blocks: u64,
+    /// Level 5: the last one that it has reported.
+    #[prost(fixed64, tag = "600")]
+    pub device: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoreRow {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use eggs_proto::hardware::{Hardware, Pool};
 use eggs_proto::limits::GRACE;
 use eggs_proto::room::FullHosts;
 use eggs_proto::{BlockServiceId, balance, flags, mac, pb, spread};
@@ -16,6 +17,7 @@ pub struct Cluster {
     pub(crate) services: BTreeMap<u64, Service>,
     /// Storage class → its block services that take new blocks.
     pub(crate) writable: BTreeMap<u32, Vec<Candidate>>,
+    pub(crate) hardware: Hardware,
     /// The failure domains as a shard keeps them, and their digest.
     pub(crate) domains: pb::DiskDomains,
     pub(crate) domains_hash: u64,
@@ -51,6 +53,8 @@ pub(crate) struct Domain(pub usize);
 pub(crate) struct Candidate {
     pub id: BlockServiceId,
     pub domain: Domain,
+    pub drive: u64,
+    pub is_slow: bool,
     pub capacity_bytes: u64,
     pub available_bytes: u64,
 }
@@ -62,6 +66,7 @@ impl Cluster {
         let mut cluster = Cluster {
             domains_hash: domains.digest(),
             domains,
+            hardware: Hardware::of(map),
             disks_hash: spread::disks_hash(&map.block_services),
             level: map.level,
             has_quotas: map.has_quotas,
@@ -85,12 +90,19 @@ impl Cluster {
                 cluster.writable.entry(info.storage_class).or_default().push(Candidate {
                     id: BlockServiceId(info.id),
                     domain,
+                    drive: info.drive(),
+                    is_slow: info.is_slow,
                     capacity_bytes: info.capacity_bytes,
                     available_bytes: if is_bucket { BUCKET_ROOM } else { info.available_bytes },
                 });
             }
         }
         cluster
+    }
+
+    /// The block services of a pool that take new blocks.
+    pub(crate) fn writable_in(&self, pool: Pool) -> impl Iterator<Item = &Candidate> {
+        self.writable.iter().filter(move |(class, _)| pool.has(**class)).flat_map(|(_, services)| services)
     }
 
     /// How long everything stays after its death. No cluster has a longer one than the usual.

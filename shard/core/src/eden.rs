@@ -39,12 +39,13 @@ impl Context<'_, '_> {
         file: InodeId,
         row: &mut pb::EdenRow,
         blocks: Vec<pb::PlacedBlock>,
-        under_spread: bool,
+        choices: &pb::ChosenOp,
     ) -> Result<pb::write_result::Result, TableError> {
         row.deadline = self.time.saturating_add(EDEN_DEADLINE).0;
         self.put(schema::eden_key(file), row)?;
         let pb::EdenRow { cookie, deadline, .. } = *row;
-        let reply = pb::EdenReply { file: file.0, cookie, deadline, blocks, under_spread };
+        let pb::ChosenOp { under_spread, layout, .. } = *choices;
+        let reply = pb::EdenReply { file: file.0, cookie, deadline, blocks, under_spread, layout };
         Ok(pb::write_result::Result::Eden(reply))
     }
 

@@ -9,7 +9,8 @@ use std::mem::take;
 
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::limits::{
-    LEVEL, LEVEL_AREAS, LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS, LEVEL_TOTALS,
+    LEVEL, LEVEL_AREAS, LEVEL_DRIVES, LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS,
+    LEVEL_TOTALS,
 };
 use eggs_proto::pb;
 use eggs_proto::pb::write_op::Op;
@@ -69,7 +70,7 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 19] = [
+    const STEPS: [(u32, Take); 20] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -89,6 +90,7 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
         (LEVEL_NEEDS, take_further_limits),
         (LEVEL_NEEDS, take_checks),
         (LEVEL_NEEDS, take_versions),
+        (LEVEL_DRIVES, take_fitting),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -99,6 +101,25 @@ enum Addition {
     Parts(Option<&'static str>),
     /// The operation itself.
     All(&'static str),
+}
+
+/// The part of level 5 that is about layouts that follow the drives.
+fn take_fitting(op: &mut Op) -> Addition {
+    use pb::swap_span::Change::{Refit, SetFit};
+    let take_from = |span: &mut Option<pb::NewSpan>| match span.as_mut().and_then(|span| span.body.as_mut()) {
+        Some(pb::new_span::Body::Blocks(blocks)) => blocks.fitting.take().is_some(),
+        _ => false,
+    };
+    let take_from_places =
+        |places: &mut pb::ReservedLayout| places.fitting.take().is_some() | take(&mut places.is_small);
+    let is_fitted = match op {
+        Op::StartEden(op) => take_from(&mut op.span) | op.reserve.as_mut().is_some_and(take_from_places),
+        Op::ExtendEden(op) => take_from(&mut op.span),
+        Op::LinkEden(op) => op.contents.as_mut().is_some_and(|contents| take_from(&mut contents.span)),
+        Op::SwapSpan(op) => op.change.take_if(|change| matches!(change, Refit(_) | SetFit(_))).is_some(),
+        _ => false,
+    };
+    Addition::Parts(is_fitted.then_some("layouts that follow the drives"))
 }
 
 /// The part of level 4 that is about the versions of S3.

@@ -59,7 +59,7 @@
 //!   leaves no dead edge. Its file goes in the step that replaces or unlinks it.
 //! - **SH-24** N counts the spans of the files that counting has reached and that are published or have a writer, by their shapes under
 //!   the failure domains in W, and by the domains that they cannot do without. U has the same numbers for each file, but for spans that
-//!   are not under-spread.
+//!   are neither under-spread, nor fitted and narrow.
 //!   P lists only directories with a policy of their own, and all of them that counting has reached.
 //! - **SH-25** A leader reports counts only if they include all files and go by the failure domains of its map.
 //! - **SH-26** From level 3 on, a shard alone collects a directory together with the dead edge that owns it, if the directory is removed,
@@ -74,6 +74,8 @@
 //!   revives a version, only if its writer has seen every death of the key.
 //! - **SH-31** An entry with an object lock or a legal hold keeps its file, living or dead. It passes both on only to another entry of its key
 //!   in its directory. Only a purge with the cluster secret breaks a lock, and the date of one that holds only rises.
+//! - **SH-32** A fitted span is placed with one block on a drive, and so that it survives a failure domain if three take blocks. Its parity
+//!   is below the cluster's goal only if too few drives take blocks, whatever room they have. Only a fitted span is refitted.
 //!
 //! Of totals (`tally`, [`totals`]):
 //!
@@ -135,6 +137,7 @@ mod dead_edges;
 mod departed;
 mod eden;
 mod edges;
+mod fitting;
 mod full_disk;
 mod garbage;
 mod gc_schedule;

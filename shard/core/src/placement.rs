@@ -1,18 +1,21 @@
 //! Which block services the blocks of a span go to.
 //!
 //! In this order:
-//! 1. Every block goes to another service (SH-19).
-//! 2. Failure domains are used evenly: none gets a second block of the span while one that could take it has fewer. When
-//!    one gets a second all the same, the writer is told: the span is under-spread.
-//! 3. Services keep a reserve free, as long as others in as good a place have room. Beyond that a block service has a
+//! 1. Every block goes to another service (SH-19), and that of a fitted span to another drive (SH-32).
+//! 2. A failure domain gets the blocks of a new fitted span that are due to it, because its room would be left over otherwise.
+//! 3. Failure domains are used evenly: none gets a second block of the span while one that could take it has fewer. When
+//!    one gets a second all the same, the writer is told: the span is under-spread. Then drives are used evenly.
+//! 4. Drives that are due come before the others.
+//! 5. Services keep a reserve free, as long as others in as good a place have room. Beyond that a block service has a
 //!    reserve of its own, which nothing gets (BL-10).
-//! 4. Among equals the choice is random, weighted by free space, so that disks come to be equally full. But none is more
+//! 6. Among equals the choice is random, weighted by free space, so that disks come to be equally full. But none is more
 //!    than [`EAGERNESS_MAX`] times as likely as another: new data is what is read most, and an empty disk among full ones
-//!    would have to serve all of it.
+//!    would have to serve all of it. A slow one has less weight.
 
 use std::collections::BTreeMap;
 
-use eggs_proto::BlockServiceId;
+use eggs_proto::ShardError;
+use eggs_proto::hardware::{Pool, SLOW_SHARE};
 use eggs_proto::limits::{CLASS_CLOUD, DISK_RESERVE_SHARE};
 use eggs_proto::policy::class_name;
 
@@ -23,7 +26,7 @@ const EAGERNESS_MAX: u64 = 8;
 
 /// What to place.
 pub(crate) struct Wanted<'a> {
-    pub storage_class: u32,
+    pub pool: Pool,
     pub blocks: usize,
     pub block_size: u64,
     /// Services that hold blocks of the span already: not used, and their domains count as used.
@@ -34,11 +37,29 @@ pub(crate) struct Wanted<'a> {
     pub only: &'a [u64],
     /// Blocks of the span that a failure domain may have at most.
     pub per_domain: usize,
+    pub is_fitted: bool,
+    /// Slow services are not used.
+    pub spares_slow: bool,
 }
 
 impl Wanted<'_> {
+    /// All blocks of an exact span.
+    pub fn new(storage_class: u32, blocks: usize, block_size: u64) -> Wanted<'static> {
+        Wanted {
+            pool: Pool::Class(storage_class),
+            blocks,
+            block_size,
+            holding: &[],
+            avoid: &[],
+            only: &[],
+            per_domain: usize::MAX,
+            is_fitted: false,
+            spares_slow: false,
+        }
+    }
+
     pub fn is_object(&self) -> bool {
-        self.storage_class == u32::from(CLASS_CLOUD) && self.blocks == 1 && self.holding.is_empty()
+        self.pool == Pool::Class(CLASS_CLOUD.into()) && self.blocks == 1 && self.holding.is_empty()
     }
 
     fn can_take(&self, service: &Candidate) -> bool {
@@ -50,6 +71,7 @@ impl Wanted<'_> {
         let id = service.id.0;
         !self.avoid.contains(&id)
             && !self.holding.contains(&id)
+            && (!self.spares_slow || !service.is_slow)
             && (self.only.is_empty() || self.only.contains(&id))
     }
 
@@ -74,44 +96,61 @@ pub(crate) fn choose(
     wanted: &Wanted<'_>,
     entropy: &mut dyn FnMut() -> u64,
 ) -> Option<Placement> {
-    let services = cluster.writable.get(&wanted.storage_class)?;
-    let usable = || services.iter().filter(|service| wanted.can_take(service));
+    let usable = || cluster.writable_in(wanted.pool).filter(|service| wanted.can_take(service));
     let least_weight = usable().map(free_mib).max().unwrap_or(0) / EAGERNESS_MAX;
+    let dues = cluster.hardware.dues(wanted.pool, wanted.blocks + wanted.holding.len(), wanted.per_domain);
     let mut domains: BTreeMap<Domain, Free> = BTreeMap::new();
     for service in usable() {
+        let share = if service.is_slow { SLOW_SHARE.into() } else { 1 };
         domains.entry(service.domain).or_default().candidates.push(Weighed {
-            id: service.id,
-            weight: free_mib(service).max(least_weight),
+            id: service.id.0,
+            drive: service.drive,
+            on_drive: 0,
+            weight: free_mib(service).max(least_weight).div_ceil(share),
+            is_due: dues.drives.contains(&service.drive) && !service.is_slow,
             roomy: wanted.has_room(service),
         });
     }
-    for holding in wanted.holding {
-        if let Some(service) = cluster.services.get(holding) {
-            domains.entry(service.domain).or_default().used += 1;
+    for (disk, due) in dues.domains.iter().filter(|_| wanted.is_fitted && wanted.only.is_empty()) {
+        if let Some(service) = cluster.services.get(disk) {
+            domains.entry(service.domain).or_default().due = *due;
+        }
+    }
+    for &holding in wanted.holding {
+        if let Some(service) = cluster.services.get(&holding) {
+            domains.entry(service.domain).or_default().add_block(cluster.domains.drive(holding), wanted);
         }
     }
     let mut domains: Vec<Free> = domains.into_values().collect();
     let services: Option<Vec<u64>> =
-        (0..wanted.blocks).map(|_| pick(&mut domains, wanted.per_domain, entropy)).collect();
+        (0..wanted.blocks).map(|_| pick(&mut domains, wanted, entropy)).collect();
     let under_spread = domains.iter().any(|domain| domain.used > 1);
     services.map(|services| Placement { services, under_spread })
 }
 
 /// Whether the blocks can be placed without the reserve of any service.
 pub(crate) fn has_room(cluster: &Cluster, wanted: &Wanted<'_>) -> bool {
-    let services = cluster.writable.get(&wanted.storage_class).into_iter().flatten();
+    let services = cluster.writable_in(wanted.pool);
     services.filter(|service| wanted.can_take(service) && wanted.has_room(service)).count() >= wanted.blocks
 }
 
 /// Why there are not enough services, for people; `layout` is what the span is stored as.
 pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> String {
-    let services = cluster.writable.get(&wanted.storage_class).map_or(&[][..], Vec::as_slice);
-    let (needed, class) = (wanted.blocks, class_name(wanted.storage_class));
+    let services = Vec::from_iter(cluster.writable_in(wanted.pool));
+    let needed = wanted.blocks;
+    let class = match wanted.pool {
+        Pool::Class(class) => class_name(class),
+        Pool::Mixed => "FLASH or HDD".to_owned(),
+    };
     let other = if wanted.holding.is_empty() { "" } else { "other " };
     let (disks, take) = if needed == 1 { ("disk", "that takes") } else { ("disks", "that take") };
     let there_are =
         |count: usize| if count == 1 { "there is 1".to_owned() } else { format!("there are {count}") };
-    let free = services.iter().filter(|service| wanted.may_take(service)).count();
+    // A writer avoids a disk that has refused its block, and the map may still show a little more room there.
+    let is_full = |service: &Candidate| {
+        !wanted.holding.contains(&service.id.0) && service.available_bytes < 2 * wanted.block_size
+    };
+    let free = services.iter().filter(|service| wanted.may_take(service) || is_full(service)).count();
     let roomy = services.iter().filter(|service| wanted.can_take(service)).count();
     if wanted.is_object() {
         "no bucket takes blocks: see `eggsctl status`".to_owned()
@@ -119,7 +158,7 @@ pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> 
         format!("{layout} needs {needed} {other}{class} {disks} {take} blocks, {}", there_are(free))
     } else if roomy < needed {
         let (size, are) = (wanted.block_size, there_are(roomy));
-        format!("no space: {layout} needs {needed} {other}{class} {disks} with {size} bytes free, {are}")
+        full(&format!("{layout} needs {needed} {other}{class} {disks} with {size} bytes free, {are}"))
     } else {
         format!(
             "{layout} needs {needed} {other}{class} {disks} in failure domains that have fewer of its blocks"
@@ -127,33 +166,58 @@ pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> 
     }
 }
 
+/// Clients know a full cluster by the beginning of this.
+pub(crate) fn full(why: &str) -> String {
+    format!("{}: the cluster is full ({why})", ShardError::NoSpace)
+}
+
 #[derive(Default)]
 struct Free {
-    /// Blocks of the span in this domain.
+    /// Blocks of the span in this domain, and how many are due to it.
     used: usize,
+    due: usize,
     candidates: Vec<Weighed>,
 }
 
 struct Weighed {
-    id: BlockServiceId,
+    id: u64,
+    drive: u64,
+    /// Blocks of the span on that drive.
+    on_drive: usize,
     weight: u64,
+    is_due: bool,
     /// Has more than its reserve.
     roomy: bool,
 }
 
-fn pick(domains: &mut [Free], per_domain: usize, entropy: &mut dyn FnMut() -> u64) -> Option<u64> {
-    let can_take = |domain: &&Free| !domain.candidates.is_empty() && domain.used < per_domain;
-    let least = domains.iter().filter(can_take).map(|domain| domain.used).min()?;
-    let is_eligible = |domain: &&Free| domain.used == least;
-    let any_roomy = domains.iter().filter(is_eligible).flat_map(|domain| &domain.candidates).any(|c| c.roomy);
-    let weight = |service: &Weighed| if service.roomy || !any_roomy { service.weight } else { 0 };
-    let domain_weight =
-        |domain: &Free| if domain.used == least { domain.candidates.iter().map(weight).sum() } else { 0 };
+impl Free {
+    fn add_block(&mut self, drive: u64, wanted: &Wanted<'_>) {
+        self.used += 1;
+        self.candidates.retain_mut(|service| {
+            service.on_drive += usize::from(service.drive == drive);
+            self.used < wanted.per_domain && (service.on_drive == 0 || !wanted.is_fitted)
+        });
+    }
+
+    /// The order at the top of this file. The least comes first.
+    fn rank(&self, service: &Weighed) -> impl Ord + use<> {
+        (self.used >= self.due, self.used, service.on_drive, !service.is_due, !service.roomy)
+    }
+}
+
+fn pick(domains: &mut [Free], wanted: &Wanted<'_>, entropy: &mut dyn FnMut() -> u64) -> Option<u64> {
+    let ranks =
+        domains.iter().flat_map(|domain| domain.candidates.iter().map(|service| domain.rank(service)));
+    let best = ranks.min()?;
+    let weight =
+        |domain: &Free, service: &Weighed| if domain.rank(service) == best { service.weight } else { 0 };
+    let domain_weight = |domain: &Free| domain.candidates.iter().map(|service| weight(domain, service)).sum();
     let domain = weighted(domains.iter().map(domain_weight), entropy())?;
     let domain = &mut domains[domain];
-    let service = weighted(domain.candidates.iter().map(weight), entropy())?;
-    domain.used += 1;
-    Some(domain.candidates.swap_remove(service).id.0)
+    let service = weighted(domain.candidates.iter().map(|service| weight(domain, service)), entropy())?;
+    let service = domain.candidates.swap_remove(service);
+    domain.add_block(service.drive, wanted);
+    Some(service.id)
 }
 
 /// Free MiB, and one so that a full disk that is still chosen from has a weight.
@@ -208,7 +272,7 @@ mod tests {
         let others = wanted(2, &[1, 2, 3], &[]);
         assert_eq!(said(&few, &others), "4+2 needs 2 other FLASH disks that take blocks, there is 1");
         let full = cluster((1..=6).map(|id| info(id, "a", if id < 3 { 0 } else { 1 << 30 })).collect());
-        let lacks = "no space: 4+2 needs 6 FLASH disks with 1048576 bytes free, there are 4";
+        let lacks = "no space left on device: the cluster is full (4+2 needs 6 FLASH disks with 1048576 bytes free, there are 4)";
         assert_eq!(said(&full, &wanted(6, &[], &[])), lacks);
         let one = wanted(1, &[1, 2, 3, 4], &[]);
         assert_eq!(said(&few, &one), "4+2 needs 1 other FLASH disk that takes blocks, there are 0");
@@ -217,15 +281,7 @@ mod tests {
     }
 
     fn wanted<'a>(blocks: usize, holding: &'a [u64], avoid: &'a [u64]) -> Wanted<'a> {
-        Wanted {
-            storage_class: 3,
-            blocks,
-            block_size: 1 << 20,
-            holding,
-            avoid,
-            only: &[],
-            per_domain: usize::MAX,
-        }
+        Wanted { holding, avoid, ..Wanted::new(3, blocks, 1 << 20) }
     }
 
     fn chosen(cluster: &Cluster, wanted: &Wanted<'_>, seed: u64) -> Option<Vec<u64>> {

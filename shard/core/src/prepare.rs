@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use eggs_machine::{ByRef, Table, TableError};
+use eggs_proto::hardware::{Pool, Request};
 use eggs_proto::limits::{
     BATCH_OPS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX,
 };
@@ -18,7 +19,7 @@ use crate::leases::LOCK_OPS_MAX;
 use crate::ops::place_replacements::{Meant, meant};
 use crate::ops::replace_blocks::{check_indexes, pending_blocks};
 use crate::placement::{self, Wanted};
-use crate::{holds, level, reserved, shapes, span};
+use crate::{fitting, holds, level, reserved, schema, shapes, span};
 
 /// Makes the choices for a write on the leader's current state.
 ///
@@ -130,6 +131,13 @@ fn removal_of(op: &mut Op) -> Option<&mut pb::Removal> {
     }
 }
 
+/// Whether the writer has sent a span before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    Again,
+}
+
 struct Preparation<'a> {
     shard: ShardId,
     view: &'a dyn Table,
@@ -161,7 +169,12 @@ impl Preparation<'_> {
             Some(Op::SwapBlocks(op)) => self.swap_blocks(op, &mut chosen),
             Some(Op::SwapContents(op)) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
             Some(Op::SwapSpan(pb::SwapSpan {
-                change: Some(SpanChange::Add(op) | SpanChange::ToDisks(op)),
+                change:
+                    Some(
+                        SpanChange::Add(op)
+                        | SpanChange::ToDisks(op)
+                        | SpanChange::Refit(pb::Refit { blocks: Some(op), .. }),
+                    ),
                 ..
             })) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
             Some(Op::RenewLease(op)) => holds::check_renewal(self.view, op.lease, self.now),
@@ -187,8 +200,8 @@ impl Preparation<'_> {
     fn start_eden(&mut self, op: &mut pb::StartEden, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
         op.note = cut_note(std::mem::take(&mut op.note));
         chosen.cookie = (self.entropy)().max(1);
-        let Some(layout) = op.reserve else { return self.place(&mut op.span, chosen) };
-        let wanted = reserved::wanted(op, layout)?;
+        let Some(layout) = op.reserve else { return self.place(&mut op.span, Attempt::First, chosen) };
+        let wanted = reserved::fitted(self.cluster, reserved::wanted(op, layout)?, layout)?;
         Ok(self.services(&wanted, &layout_name(layout.data, layout.parity), chosen)?)
     }
 
@@ -200,34 +213,61 @@ impl Preparation<'_> {
         let file = (local(self.shard, op.file)?, self.eden(op.file, op.cookie)?);
         let span = reserved::filled(file, contents, self.now)?.pending.unwrap_or_default();
         let blocks = span.blocks.unwrap_or_default();
-        reserved::check_disks(self.cluster, span.storage_class, &blocks.blocks)?;
+        reserved::check_disks(self.cluster, Pool::of(blocks.fit(), span.storage_class), &blocks.blocks)?;
         Ok(self.prove(&blocks, &proofs.unwrap_or_default(), &[], chosen)?)
     }
 
     fn extend_eden(&mut self, op: &mut pb::ExtendEden, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
         self.verify(op.file, op.cookie, op.certify.as_mut(), chosen)?;
-        self.place(&mut op.span, chosen)
+        self.place(&mut op.span, if op.instead { Attempt::Again } else { Attempt::First }, chosen)
     }
 
-    fn place(&mut self, span: &mut Option<pb::NewSpan>, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
+    /// Places a span, or leaves it out so that its writer sends it in another layout or to a bucket.
+    fn place(
+        &mut self,
+        span: &mut Option<pb::NewSpan>,
+        attempt: Attempt,
+        chosen: &mut pb::ChosenOp,
+    ) -> Result<(), Stop> {
         let Some(new) = span else { return Ok(()) };
         span::validate(new)?;
         let Some(pb::new_span::Body::Blocks(blocks)) = &mut new.body else { return Ok(()) };
-        let wanted = Wanted {
-            storage_class: blocks.storage_class,
-            blocks: blocks.blocks.len(),
-            block_size: span::block_size(blocks.stripes, blocks.cell_size),
-            holding: &[],
-            avoid: &std::mem::take(&mut blocks.avoid),
-            only: &[],
-            per_domain: usize::MAX,
-        };
-        if std::mem::take(&mut blocks.spills) && !placement::has_room(self.cluster, &wanted) {
+        let pb::NewBlocks { storage_class, data, parity, .. } = *blocks;
+        let avoid = std::mem::take(&mut blocks.avoid);
+        let spills = std::mem::take(&mut blocks.spills);
+        let block_size = span::block_size(blocks.stripes, blocks.cell_size);
+        let mut wanted =
+            Wanted { avoid: &avoid, ..Wanted::new(storage_class, blocks.blocks.len(), block_size) };
+        if let Some(mut limits) = blocks.fitting {
+            let hardware = &self.cluster.hardware;
+            if spills {
+                // A bucket is safer than less parity.
+                limits.parity_min =
+                    limits.parity_min.max(hardware.goal(Pool::of(limits.fit(), storage_class)).parity);
+            }
+            let request = fitting::request(new.size, new.crc, storage_class, limits)?;
+            let mut request = Request { avoid: &avoid, keeps_reserve: spills, ..request };
+            // Those disks have failed for an earlier span, and may be back.
+            if attempt == Attempt::First && !avoid.is_empty() && !spills && hardware.fit(&request).is_err() {
+                request.avoid = &[];
+            }
+            match fitting::fit(self.cluster, &request) {
+                Ok(fitted) if fitted.layout == (pb::SpanLayout { storage_class, data, parity }) => {
+                    wanted = Wanted { avoid: request.avoid, ..wanted.fitted(&fitted) };
+                }
+                Err(error) if !spills => return Err(error.into()),
+                other => {
+                    chosen.layout = other.ok().map(|fitted| fitted.layout);
+                    *span = None;
+                    return Ok(());
+                }
+            }
+        }
+        if spills && !placement::has_room(self.cluster, &wanted) {
             *span = None;
             return Ok(());
         }
-        self.services(&wanted, &layout_name(blocks.data, blocks.parity), chosen)?;
-        Ok(())
+        Ok(self.services(&wanted, &layout_name(data, parity), chosen)?)
     }
 
     fn services(
@@ -259,15 +299,13 @@ impl Preparation<'_> {
             let list = if indexes.contains(&index) { &mut avoid } else { &mut holding };
             list.push(block.block_service);
         }
+        let block_size = span::block_size(blocks.stripes, blocks.cell_size);
         let wanted = Wanted {
-            storage_class,
-            blocks: indexes.len(),
-            block_size: span::block_size(blocks.stripes, blocks.cell_size),
             holding: &holding,
             avoid: &avoid,
-            only: &[],
-            per_domain: usize::MAX,
+            ..Wanted::new(storage_class, indexes.len(), block_size)
         };
+        let wanted = wanted.beside(self.cluster, storage_class, blocks);
         self.services(&wanted, &layout_name(blocks.data, blocks.parity), chosen)?;
         Ok(())
     }
@@ -281,23 +319,27 @@ impl Preparation<'_> {
         let (avoid, only) = (std::mem::take(&mut op.avoid), std::mem::take(&mut op.only));
         chosen.cookie = (self.entropy)().max(1);
         let elsewhere = [&avoid[..], &meant.replaced()].concat();
-        let mut wanted = Wanted {
-            storage_class: meant.span.storage_class,
-            blocks: meant.indexes.len(),
-            block_size: span::block_size(meant.blocks.stripes, meant.blocks.cell_size),
+        let (class, blocks) = (meant.span.storage_class, &meant.blocks);
+        let apart = Wanted {
             holding: &meant.kept(),
             avoid: &elsewhere,
             only: &only,
             // What is moved without need does not come closer to the others than it was.
             per_domain: if only.is_empty() { usize::MAX } else { self.least_shared(&meant) },
+            ..Wanted::new(class, meant.indexes.len(), span::block_size(blocks.stripes, blocks.cell_size))
         };
-        let layout = layout_name(meant.blocks.data, meant.blocks.parity);
-        if self.services(&wanted, &layout, chosen).is_err() {
-            // A damaged block may come back to the disk it is on, if that is all there is.
-            wanted.avoid = &avoid;
-            self.services(&wanted, &layout, chosen)?;
+        // A damaged block may come back to the disk it is on, if that is all there is.
+        let anywhere = Wanted { avoid: &avoid, ..apart };
+        let (cluster, layout) = (self.cluster, layout_name(blocks.data, blocks.parity));
+        let placed = self.services(&apart.beside(cluster, class, blocks), &layout, chosen);
+        let placed =
+            placed.or_else(|_| self.services(&anywhere.beside(cluster, class, blocks), &layout, chosen));
+        let is_fitted = blocks.fit() != pb::Fit::Exact;
+        if placed.is_err() && is_fitted && self.view.get(&schema::file_key(meant.file))?.is_none() {
+            // Only a published file can get a narrower layout instead.
+            return Ok(self.services(&anywhere, &layout, chosen)?);
         }
-        Ok(())
+        Ok(placed?)
     }
 
     /// Blocks of the span in the failure domain of one that is to be replaced; of several the least.

@@ -4,18 +4,20 @@
 //! there, and repairs and drains, which look at spans, do not see them. Instead the leader checks the disks again when the file is linked.
 
 use eggs_machine::Table;
+use eggs_proto::hardware::Pool;
 use eggs_proto::limits::{CLASS_CLOUD, DATA_BLOCKS_MAX, PARITY_BLOCKS_MAX, RESERVED_BLOCK_BYTES_MAX};
+use eggs_proto::policy::DEFAULT_MIRROR_BYTES;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, pb};
 
 use crate::cluster::Cluster;
 use crate::context::{Answer, Context, local_directory};
 use crate::eden::check_services;
 use crate::placement::Wanted;
-use crate::{schema, span, xattrs};
+use crate::{fitting, schema, span, xattrs};
 
 /// What the leader must place. A bucket has no reserved places, because other bytes under the id of an object stop it (BL-13).
 pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<Wanted<'static>, pb::Error> {
-    let pb::ReservedLayout { storage_class, data, parity } = layout;
+    let pb::ReservedLayout { storage_class, data, parity, .. } = layout;
     if *op != (pb::StartEden { directory: op.directory, reserve: Some(layout), ..Default::default() }) {
         return Err(ShardError::Malformed.with("reserved places with contents or attributes"));
     }
@@ -24,15 +26,26 @@ pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<W
         let what = format_args!("places for ({data}, {parity}) in storage class {storage_class}");
         return Err(ShardError::BadSpan.with(what));
     }
-    Ok(Wanted {
-        storage_class,
-        blocks: (data + parity) as usize,
-        block_size: RESERVED_BLOCK_BYTES_MAX.into(),
-        holding: &[],
-        avoid: &[],
-        only: &[],
-        per_domain: usize::MAX,
-    })
+    Ok(Wanted::new(storage_class, (data + parity) as usize, RESERVED_BLOCK_BYTES_MAX.into()))
+}
+
+/// Refuses places for a fitted span if another layout fits the drives now. Its writer then learns that one in the usual way.
+pub(crate) fn fitted(
+    cluster: &Cluster,
+    wanted: Wanted<'static>,
+    layout: pb::ReservedLayout,
+) -> Result<Wanted<'static>, pb::Error> {
+    let pb::ReservedLayout { storage_class, data, parity, fitting: Some(limits), is_small } = layout else {
+        return Ok(wanted);
+    };
+    let size = if is_small { DEFAULT_MIRROR_BYTES } else { RESERVED_BLOCK_BYTES_MAX };
+    let mut request = fitting::request(size, 0, storage_class, limits)?;
+    request.spares_slow = true;
+    let fitted = fitting::fit(cluster, &request)?;
+    if fitted.layout != (pb::SpanLayout { storage_class, data, parity }) {
+        return Err(ShardError::NoBlockServices.with("another layout fits the drives now"));
+    }
+    Ok(wanted.fitted(&fitted))
 }
 
 /// StartEden with `reserve`. The directory only shows the caller's rights, so another client may hold it.
@@ -67,7 +80,7 @@ pub(crate) fn reserve(
             ..Default::default()
         });
     }
-    Ok(context.keep_eden(file, &mut row, placed, choices.under_spread)?)
+    Ok(context.keep_eden(file, &mut row, placed, choices)?)
 }
 
 /// The row that a StartEden at `now` would have made, if it had placed the span there.
@@ -82,8 +95,12 @@ pub(crate) fn filled(
     let mut span = span::stored(new.clone());
     let storage_class = span.storage_class;
     let blocks = span.blocks.as_mut().ok_or_else(misfit)?;
-    let needed = pb::ReservedLayout { storage_class, data: blocks.data, parity: blocks.parity };
-    if row.reserved != Some(needed) || row.garbage.len() != blocks.blocks.len() {
+    let kind = |places: pb::ReservedLayout| {
+        (places.storage_class, places.data, places.parity, places.fitting.unwrap_or_default().fit())
+    };
+    if row.reserved.map(kind) != Some((storage_class, blocks.data, blocks.parity, blocks.fit()))
+        || row.garbage.len() != blocks.blocks.len()
+    {
         return Err(misfit());
     }
     for (block, place) in blocks.blocks.iter_mut().zip(&row.garbage) {
@@ -100,13 +117,9 @@ pub(crate) fn filled(
 }
 
 /// Refuses blocks on a disk that the leader would not choose any more: a drain may have found it empty since.
-pub(crate) fn check_disks(
-    cluster: &Cluster,
-    storage_class: u32,
-    blocks: &[pb::Block],
-) -> Result<(), pb::Error> {
-    let writable = cluster.writable.get(&storage_class).map_or(&[][..], Vec::as_slice);
-    let is_writable = |block: &pb::Block| writable.iter().any(|disk| disk.id.0 == block.block_service);
+pub(crate) fn check_disks(cluster: &Cluster, pool: Pool, blocks: &[pb::Block]) -> Result<(), pb::Error> {
+    let is_writable =
+        |block: &pb::Block| cluster.writable_in(pool).any(|disk| disk.id.0 == block.block_service);
     match blocks.iter().all(is_writable) {
         true => Ok(()),
         false => Err(ShardError::Expired.with("a disk of the reserved places takes no blocks any more")),

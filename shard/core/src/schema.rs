@@ -187,7 +187,8 @@ pub fn blocks_key(service: BlockServiceId, file: InodeId) -> Vec<u8> {
 /// What spans are counted by.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
-    /// In a key: 0, class, data, parity, `in_domains`, 0, `on_disks`, 0. Each number is one byte.
+    /// In a key: 0, class, data, parity, `in_domains`, 0, `on_disks`, 0. Each number is one byte. A shape with fields of level 5 has
+    /// 2, `fit`, `is_small`, `on_drives` before that.
     Shape(pb::Shape),
     /// Spans that would be lost with this failure domain. In a key: 1, the domain.
     Domain(u64),
@@ -196,14 +197,18 @@ pub enum Subject {
 impl Subject {
     /// Whether U rows name the files.
     pub fn is_listed(&self) -> bool {
-        !matches!(self, Subject::Shape(shape) if !shape.is_under_spread())
+        !matches!(self, Subject::Shape(shape) if !shape.is_listed())
     }
 
     fn key(&self, tag: u8) -> Vec<u8> {
         match self {
             Subject::Shape(shape) => {
                 let head = [0, shape.storage_class, shape.data, shape.parity];
-                let numbers = [&head[..], &shape.in_domains, &[0], &shape.on_disks, &[0]].concat();
+                let mut newer = Vec::new();
+                if shape.is_fitted() || !shape.on_drives.is_empty() {
+                    newer = [&[2, shape.fit() as u32, shape.is_small.into()][..], &shape.on_drives].concat();
+                }
+                let numbers = [&newer, &head[..], &shape.in_domains, &[0], &shape.on_disks, &[0]].concat();
                 let bytes = numbers.into_iter().map(|number| u8::try_from(number).unwrap_or(u8::MAX));
                 std::iter::once(tag).chain(bytes).collect()
             }
@@ -217,8 +222,26 @@ impl Subject {
                 let [storage_class, data, parity] = [class, data, parity].map(u32::from);
                 let mut lists = lists.split(|&byte| byte == 0);
                 let mut list = || Some(lists.next()?.iter().copied().map(u32::from).collect());
-                let shape = pb::Shape { storage_class, data, parity, in_domains: list()?, on_disks: list()? };
+                let shape = pb::Shape {
+                    storage_class,
+                    data,
+                    parity,
+                    in_domains: list()?,
+                    on_disks: list()?,
+                    ..Default::default()
+                };
                 lists.next().is_none().then_some(Subject::Shape(shape))
+            }
+            [2, fit, is_small @ (0 | 1), ref rest @ ..] => {
+                let (on_drives, rest) = rest.split_at(rest.iter().position(|&byte| byte == 0)?);
+                let Subject::Shape(shape) = Subject::parse(rest)? else { return None };
+                let on_drives = on_drives.iter().copied().map(u32::from).collect();
+                Some(Subject::Shape(pb::Shape {
+                    fit: fit.into(),
+                    is_small: is_small == 1,
+                    on_drives,
+                    ..shape
+                }))
             }
             [1, ref domain @ ..] => Some(Subject::Domain(u64::from_be_bytes(domain.try_into().ok()?))),
             _ => None,
@@ -467,11 +490,21 @@ mod tests {
     /// Golden: keys are a stored format.
     #[test]
     fn golden_keys() {
-        let shape =
-            pb::Shape { storage_class: 3, data: 4, parity: 2, in_domains: vec![4, 2], on_disks: vec![] };
+        let shape = pb::Shape {
+            storage_class: 3,
+            data: 4,
+            parity: 2,
+            in_domains: vec![4, 2],
+            on_disks: vec![],
+            fit: 0,
+            is_small: false,
+            on_drives: Vec::new(),
+        };
+        let fitted = Subject::Shape(pb::Shape { fit: 2, on_drives: vec![3], ..shape.clone() });
         let (shape, domain) = (Subject::Shape(shape), Subject::Domain(7));
         let cases = [
             (count_key(&shape), "4e0003040204020000", Key::Count(shape)),
+            (count_key(&fitted), "4e020200030003040204020000", Key::Count(fitted)),
             (
                 listed_key(&domain, FILE_ID),
                 "550100000000000000072020000000000003",

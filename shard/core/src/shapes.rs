@@ -1,7 +1,7 @@
 //! Counts the spans of files by how they are spread, and lists the files with under-spread ones (SH-24, SH-25). A span counts from its
 //! certification until its file is purged or loses its writer.
 //!
-//! The shape of a span depends on the failure domains of its disks. `apply` cannot ask the registry, so the leader logs them, and the
+//! The shape of a span depends on the failure domains and drives of its disks. `apply` cannot ask the registry, so the leader logs them, and the
 //! W row keeps them. The N rows count by that row, and the U rows name the files. If a disk with blocks gets another domain, the shard
 //! counts again, in steps ([`due`]). So does a shard that has spans when it reaches level 3.
 
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{ByRef, Table, TableError};
-use eggs_proto::limits::LEVEL_PLACEHOLDERS;
+use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, pb, spread};
 
@@ -28,7 +28,8 @@ pub(crate) struct Tally(Vec<(Subject, i64)>);
 impl Tally {
     /// Adds a span, or with `sign` -1 takes it away.
     pub fn add(&mut self, span: &pb::Span, domains: &pb::DiskDomains, sign: i64) {
-        let Some((shape, needed)) = spread::shape(span, |disk| domains.get(disk)) else { return };
+        let shape = spread::shape_on_drives(span, |disk| domains.get(disk), |disk| domains.drive(disk));
+        let Some((shape, needed)) = shape else { return };
         for subject in needed.into_iter().map(Subject::Domain).chain([Subject::Shape(shape)]) {
             match self.0.iter_mut().find(|(known, _)| *known == subject) {
                 Some((_, spans)) => *spans += sign,
@@ -124,13 +125,15 @@ impl Context<'_, '_> {
                 all.insert(disk, domain);
             }
         }
+        let drive_of = |disk| if logged.get(disk).is_some() { logged.drive(disk) } else { known.drive(disk) };
         for (&disk, &domain) in &all {
-            if known.get(disk) != Some(domain) && self.tx.has_rows(schema::BLOCKS, disk)? {
+            let has_moved = known.get(disk) != Some(domain) || known.drive(disk) != drive_of(disk);
+            if has_moved && self.tx.has_rows(schema::BLOCKS, disk)? {
                 self.change_meta().counted_until = None;
             }
         }
         self.change_meta().domains_hash = hash;
-        self.put(schema::DOMAINS_KEY.to_vec(), &all.into_iter().collect::<pb::DiskDomains>())
+        self.put(schema::DOMAINS_KEY.to_vec(), &pb::DiskDomains::from_iter(all).with_drives(drive_of))
     }
 }
 
@@ -139,9 +142,14 @@ fn lacks(meta: &pb::ShardMetaRow, hash: u64) -> bool {
     meta.level >= LEVEL_PLACEHOLDERS && meta.domains_hash != hash
 }
 
+/// A shard gets level 5 a moment after the map has got drives.
+fn can_follow(meta: &pb::ShardMetaRow, cluster: &Cluster) -> bool {
+    cluster.is_known() && (meta.level >= LEVEL_DRIVES || cluster.domains.drives.is_empty())
+}
+
 /// The failure domains that a leader must log, because the shard goes by others.
 pub(crate) fn new_domains(meta: &pb::ShardMetaRow, cluster: &Cluster) -> Option<pb::DiskDomains> {
-    (cluster.is_known() && lacks(meta, cluster.domains_hash)).then(|| cluster.domains.clone())
+    (can_follow(meta, cluster) && lacks(meta, cluster.domains_hash)).then(|| cluster.domains.clone())
 }
 
 /// The next command by which a leader makes its [`report`] possible; `None`: it is, or no command helps yet.
@@ -151,7 +159,7 @@ pub(crate) fn new_domains(meta: &pb::ShardMetaRow, cluster: &Cluster) -> Option<
 pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::ShardCommand>, TableError> {
     let view: &dyn Table = &ByRef(view);
     let meta = read_meta(view)?;
-    if meta.level < LEVEL_PLACEHOLDERS || !cluster.is_known() {
+    if meta.level < LEVEL_PLACEHOLDERS || !can_follow(&meta, cluster) {
         return Ok(None);
     }
     let is_whole = meta.counted_until == Some(ALL);
@@ -188,6 +196,23 @@ pub fn report<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<p
         Ok(true)
     })?;
     Ok((counts.shapes.is_empty() || meta.domains_hash == cluster.domains_hash).then_some(counts))
+}
+
+/// For the heartbeat of the root's shard: see [`pb::SpanCounts::root_policies`].
+///
+/// # Errors
+/// The state cannot be read.
+pub fn root_policies(view: &dyn Table) -> Result<Option<Box<pb::Policies>>, TableError> {
+    let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(InodeId::ROOT))?;
+    let Some(pb::Policies { span, block, retention, .. }) = row.and_then(|row| row.policies) else {
+        return Ok(None);
+    };
+    let retention = retention.map(|pb::Retention { tiers, quotas, .. }| pb::Retention {
+        tiers,
+        quotas,
+        ..Default::default()
+    });
+    Ok(Some(Box::new(pb::Policies { span, block, retention, ..Default::default() })))
 }
 
 /// While the shard counts again, files may be missing, or have other shapes by now.

@@ -113,6 +113,7 @@ pub(crate) fn stored(span: pb::NewSpan) -> pb::Span {
                 cell_size: new.cell_size,
                 blocks: new.blocks.into_iter().map(block).collect(),
                 copy: None,
+                fit: new.fitting.unwrap_or_default().fit().into(),
             });
         }
     }

@@ -70,6 +70,7 @@ pub fn operation_name(op: &Op) -> &'static str {
         Op::ChangeBackups(_) => "change_backups",
         Op::RenewUser(_) => "renew_user",
         Op::RaiseReplicas(_) => "raise_replicas",
+        Op::SetLosses(_) => "set_losses",
         Op::Close(_) => "close",
         Op::ListCaches(_) => "list_caches",
         Op::ChangeExport(_) => "change_export",

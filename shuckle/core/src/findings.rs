@@ -5,6 +5,7 @@
 
 mod backups;
 mod disks;
+mod drives;
 mod exports;
 mod groups;
 mod hosts;
@@ -81,6 +82,11 @@ pub const KINDS: &[Kind] = &[
     Kind::BlockLimit,
     Kind::QuotaNearlyFull,
     Kind::WithoutParity,
+    Kind::Full,
+    Kind::LowParity,
+    Kind::LayoutTooWide,
+    Kind::TooFewDrives,
+    Kind::SlowDisk,
 ];
 
 /// How urgent a finding is. The most urgent sorts first.
@@ -211,6 +217,7 @@ pub fn of(map: &pb::ClusterMapReply) -> Vec<Finding> {
     found.extend(network::local_addresses(map));
     found.extend(network::cut(map));
     found.extend(spread::exposed(map));
+    found.extend(drives::find(map));
     // What is only not known yet is left out beside other problems, which are mostly its cause.
     if !found.iter().any(Finding::affects_health) {
         found.extend(spread::unknown(map));

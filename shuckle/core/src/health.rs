@@ -34,8 +34,8 @@ use crate::shared_map::LastMap;
 use crate::shares::Janitors;
 use crate::stores::{Lead, StoreHealth};
 use crate::{
-    access, access_keys, accounts, exports, grants, handovers, invitations, janitor, machine, members, pins,
-    planner, schema, usage, user_groups, users, validate,
+    access, access_keys, accounts, drives, exports, grants, handovers, invitations, janitor, machine,
+    members, pins, planner, schema, usage, user_groups, users, validate,
 };
 
 /// A store that was silent for this long is replaced, unless the settings say otherwise.
@@ -271,6 +271,7 @@ impl Health {
             Op::ChangeBackups(op) => backups::settings::request(view, op),
             Op::RenewUser(op) => users::request_renewal(view, op),
             Op::RaiseReplicas(op) => self.raise_replicas(view, *op, now),
+            Op::SetLosses(op) => drives::request_losses(view, *op),
             Op::Close(op) => self.close(view, *op, now),
             Op::TakeCredit(_) => Err(RegistryError::Internal.with("the shell gives credit").into()),
             Op::SetUser(op) => accounts::request(view, op),
@@ -331,6 +332,7 @@ impl Health {
     ) -> Result<Step, Stop> {
         validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)?;
         let stores_usage = usage::is_stored(view)?;
+        let stores_devices = drives::are_stored(view)?;
         let mut changed = Vec::new();
         let mut heard = Vec::new();
         let mut new = 0;
@@ -369,6 +371,7 @@ impl Health {
             let has_news = |known: pb::BlockServiceRow| {
                 worth_logging(&known, &row)
                     || machine::brings_key(&known, &report)
+                    || stores_devices && ![0, known.device].contains(&report.device)
                     || stores_usage
                         && usage::worth_logging(&known, &op.host, &report, now.since(health.logged_at))
             };

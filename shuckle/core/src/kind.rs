@@ -101,6 +101,15 @@ pub enum Kind {
     QuotaNearlyFull,
     /// Files were stored without parity.
     WithoutParity,
+    /// The policies of `/` have no room for a large file.
+    Full,
+    /// Files without a policy `span` survive fewer losses than they should, until the janitor has coded them again.
+    LowParity,
+    /// Files with an exact layout survive less than the drives would allow.
+    LayoutTooWide,
+    /// The cluster has too few drives for one loss, or for the losses that people have chosen.
+    TooFewDrives,
+    SlowDisk,
 }
 
 impl Kind {

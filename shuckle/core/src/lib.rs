@@ -114,6 +114,7 @@ mod claims;
 pub mod credit;
 pub mod cuts;
 mod delegation;
+pub mod drives;
 mod exports;
 pub mod findings;
 mod forgetting;

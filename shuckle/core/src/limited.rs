@@ -173,6 +173,8 @@ pub fn map(whole: &pb::ClusterMapReply) -> pb::ClusterMapReply {
     let mut map = routes(whole);
     for (disk, whole) in map.block_services.iter_mut().zip(&whole.block_services) {
         (disk.failure_domain, disk.host) = (whole.failure_domain.clone(), whole.host.clone());
+        disk.shares_drive_with = whole.shares_drive_with;
+        disk.read_only = whole.read_only;
         (disk.capacity_bytes, disk.available_bytes, disk.used_bytes) =
             (whole.capacity_bytes, whole.available_bytes, whole.used_bytes);
     }

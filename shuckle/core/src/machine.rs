@@ -15,8 +15,8 @@ use pb::registry_reply::Result as Reply;
 use crate::history::{self, audit, events};
 use crate::repairs::count;
 use crate::{
-    access, access_keys, accounts, backups, exports, forgetting, grants, handovers, invitations, janitor,
-    numbers, pins, replicas, schema, usage, user_groups, users, validate, ways,
+    access, access_keys, accounts, backups, drives, exports, forgetting, grants, handovers, invitations,
+    janitor, numbers, pins, replicas, schema, usage, user_groups, users, validate, ways,
 };
 
 /// The registry's replicated state machine. Its reply is an encoded [`pb::RegistryReply`] without a
@@ -102,6 +102,7 @@ fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<
         Some(Command::ChangeBackups(op)) => backups::settings::change(tx, time, op),
         Some(Command::RenewUser(op)) => users::renew(tx, time, &op),
         Some(Command::RaiseReplicas(op)) => replicas::raise(tx, op),
+        Some(Command::SetLosses(op)) => drives::set_losses(tx, op),
         Some(Command::SkipNumbers(op)) => numbers::skip(tx, op),
         Some(Command::RecordHistory(op)) => history::record(tx, op),
         Some(Command::SetUser(op)) => accounts::set(tx, time, &op),
@@ -153,6 +154,7 @@ fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, St
         replicas_at_first: 0,
         next_expiry: 0,
         objects_locked_until: 0,
+        losses: None,
     };
     tx.put(schema::META, row.encode_to_vec())?;
     Ok(Reply::Hello(hello_of(row)))
@@ -193,6 +195,7 @@ pub(crate) fn founding() -> pb::Error {
 fn put_block_services(tx: &mut Tx<'_>, time: Time, op: &pb::PutBlockServices) -> Result<Reply, Stop> {
     validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)?;
     let stores_usage = usage::is_stored(tx)?;
+    let stores_devices = drives::are_stored(tx)?;
     let mut rows = Vec::with_capacity(op.block_services.len());
     let mut new = 0;
     for report in &op.block_services {
@@ -212,12 +215,19 @@ fn put_block_services(tx: &mut Tx<'_>, time: Time, op: &pb::PutBlockServices) ->
         if stores_usage {
             (row.host, row.used_bytes, row.blocks) = (op.host.clone(), report.used_bytes, report.blocks);
         }
+        if stores_devices {
+            row.device = report.device;
+        }
         rows.push((id, row));
     }
     if new > 0 && schema::count_block_services(tx)? + new > BLOCK_SERVICES_MAX {
         return Err(RegistryError::Malformed.with("the cluster has no room for more block services").into());
     }
-    for (id, row) in rows {
+    drives::follow_restart(tx, op)?;
+    for (id, mut row) in rows {
+        if row.device == 0 {
+            row.device = schema::block_service(tx, id)?.map_or(0, |known| known.device);
+        }
         tx.put(schema::block_service_key(id), row.encode_to_vec())?;
     }
     if new > 0 {

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 
 use eggs_machine::{ByRef, Table, TableError};
-use eggs_proto::limits::{LEVEL_PLACEHOLDERS, STALE_AFTER};
+use eggs_proto::hardware::Hardware;
+use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_PLACEHOLDERS, STALE_AFTER};
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, GroupId, StoreId, Time, flags, pb};
 
 use crate::access::{access_counts, access_of};
 use crate::health::{Health, Reports};
 use crate::machine::same_set;
-use crate::{schema, usage};
+use crate::{drives, schema, usage};
 
 impl Health {
     /// Which stores and disks serve what, and their state, in the order of the ids. Keys are included only on request
@@ -51,14 +52,21 @@ impl Health {
         }
         let services = schema::block_services(view)?;
         unheard |= services.iter().any(|(id, _)| !self.services.contains_key(id));
+        let devices = BTreeMap::from_iter(services.iter().map(|(id, row)| (id.0, row.device)));
         let block_services = services.into_iter().map(|(id, row)| {
             let address = self.services.get(&id).map_or(&row.address, |heard| &heard.address);
             let host_seen = hosts.get(address.as_str()).copied().unwrap_or_default();
             self.block_service_info(id, row, host_seen, now, with_keys)
         });
         let meta = schema::meta(view)?.unwrap_or_default();
-        let block_services: Vec<pb::BlockServiceInfo> = block_services.collect();
+        let mut block_services: Vec<pb::BlockServiceInfo> = block_services.collect();
+        let knows_drives = meta.level >= LEVEL_DRIVES;
+        if knows_drives {
+            drives::arrange(&mut block_services, &devices);
+        }
+        drives::mark_slow(&mut block_services);
         let mut map = pb::ClusterMapReply {
+            layouts: knows_drives.then(|| Hardware::new(&block_services, meta.losses).layouts()),
             spans: (meta.level >= LEVEL_PLACEHOLDERS).then(|| self.spans(&groups, &block_services, now)),
             stores: stores.collect(),
             block_services,
@@ -207,6 +215,9 @@ impl Health {
             device: health.map_or(0, |health| health.report.device),
             is_encrypted: health.is_some_and(|health| health.report.is_encrypted),
             blocks_max: health.map_or(0, |health| health.report.blocks_max),
+            write_micros: health.map_or(0, |health| health.report.write_micros),
+            is_slow: false,
+            shares_drive_with: 0,
             repair: None,
         }
     }

@@ -9,6 +9,7 @@ mod devices;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use eggs_proto::hardware::Hardware;
 use eggs_proto::spread::{domain_id, has_room};
 use eggs_proto::{Time, flags, pb};
 
@@ -147,10 +148,33 @@ pub fn is_current(map: &pb::ClusterMapReply, since: Time) -> bool {
 
 /// Files are exposed although the disks allow better. A cluster that cannot do better is healthy.
 pub fn exposed(map: &pb::ClusterMapReply) -> Option<String> {
-    let is_avoidable =
-        |shape: &pb::Shape| shape.is_exposed() && shape.can_be_safe(&room(map, shape.storage_class));
+    let hardware = Hardware::of(map);
+    let is_avoidable = |shape: &pb::Shape| match shape.is_fitted() {
+        true => can_survive_domain(shape, &hardware, map),
+        false => shape.is_exposed() && shape.can_be_safe(&room(map, shape.storage_class)),
+    };
     let needed = shapes(map).any(|(shape, _)| is_avoidable(shape)).then(|| needed(map))?;
     Some(format!("exposed: {}", needed_words(&needed)?))
+}
+
+/// The spans that have one copy, and are about to get more. No failure domain is known to have them.
+pub fn awaiting_parity(map: &pb::ClusterMapReply) -> u64 {
+    let hardware = Hardware::of(map);
+    let awaits = |shape: &pb::Shape| shape.parity == 0 && can_survive_domain(shape, &hardware, map);
+    shapes(map).filter(|(shape, _)| awaits(shape)).map(|(_, spans)| spans).fold(0, u64::saturating_add)
+}
+
+/// Whether fitted spans would be lost with a failure domain, and the janitor can change that.
+fn can_survive_domain(shape: &pb::Shape, hardware: &Hardware, map: &pb::ClusterMapReply) -> bool {
+    if shape.spare_domains() > 0 || !shape.is_fitted() {
+        return false;
+    }
+    let room = places(map, shape.storage_class, pb::BlockServiceInfo::drive);
+    let Some(stronger) = hardware.stronger(shape, shape.nominal_size(), 0) else {
+        return shape.can_be_safe(&room) && !hardware.needs_crowding(shape);
+    };
+    let pb::SpanLayout { data, parity, .. } = stronger.layout;
+    stronger.protection.survives_domain || pb::Shape { data, parity, ..Default::default() }.can_be_safe(&room)
 }
 
 /// `20 files would be lost with eggs1, 20 with eggs2`.
@@ -171,7 +195,7 @@ pub(crate) fn uncounted(shards: u32) -> String {
     format!("{} not reported how files are spread", count(shards.into(), "shard has", "shards have"))
 }
 
-fn shapes(map: &pb::ClusterMapReply) -> impl Iterator<Item = (&pb::Shape, u64)> {
+pub(crate) fn shapes(map: &pb::ClusterMapReply) -> impl Iterator<Item = (&pb::Shape, u64)> {
     let counts = map.spans.iter().flat_map(|spans| &spans.counts).flat_map(|counts| &counts.shapes);
     counts.filter_map(|count| Some((count.shape.as_ref()?, count.spans)))
 }
@@ -227,10 +251,17 @@ fn spare_servers(bucket: &pb::BlockServiceInfo) -> u32 {
 
 /// A shape with the parity that is left if the `missing` disks have as many of its blocks as they can.
 fn without(shape: &pb::Shape, missing: &[&pb::BlockServiceInfo]) -> pb::Shape {
-    let missing = || missing.iter().filter(|disk| disk.storage_class == shape.storage_class);
+    let missing = || missing.iter().filter(|disk| shape.pool().has(disk.storage_class));
     let domains: BTreeSet<&str> = missing().map(|disk| &disk.failure_domain[..]).collect();
-    let lost = fullest(&shape.in_domains, domains.len()).min(fullest(&shape.on_disks, missing().count()));
+    let drives = BTreeSet::from_iter(missing().map(|disk| disk.drive()));
+    let lost = blocks_on(shape, [domains.len(), drives.len(), missing().count()]);
     pb::Shape { parity: shape.parity.saturating_sub(lost), ..shape.clone() }
+}
+
+/// The most blocks that a span has on some disks, given how many domains, drives and disks those are.
+fn blocks_on(shape: &pb::Shape, [domains, drives, disks]: [usize; 3]) -> u32 {
+    let in_domains = fullest(&shape.in_domains, domains);
+    in_domains.min(fullest(shape.blocks_on_drives(), drives)).min(fullest(&shape.on_disks, disks))
 }
 
 /// The most blocks of a span that `places` disks or domains have. `shared`: as in its shape.
@@ -268,15 +299,20 @@ fn metadata_hosts(map: &pb::ClusterMapReply) -> u32 {
 
 /// For each failure domain, the disks of a class that spreading can use.
 fn room(map: &pb::ClusterMapReply, class: u32) -> Vec<u32> {
+    places(map, class, |disk| disk.id)
+}
+
+/// The same, where disks with the same `place` count as one.
+fn places(map: &pb::ClusterMapReply, class: u32, place: fn(&pb::BlockServiceInfo) -> u64) -> Vec<u32> {
     let takes = |disk: &&pb::BlockServiceInfo| {
         disk.storage_class == class
             && has_room(disk.flags, disk.read_only, disk.available_bytes, disk.capacity_bytes)
     };
-    let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
+    let mut domains: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
     for disk in map.block_services.iter().filter(takes) {
-        *domains.entry(&disk.failure_domain).or_default() += 1;
+        domains.entry(&disk.failure_domain).or_default().insert(place(disk));
     }
-    domains.into_values().collect()
+    domains.values().map(|places| places.len() as u32).collect()
 }
 
 /// Whether the disks are on more than one host.

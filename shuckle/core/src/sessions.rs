@@ -78,6 +78,7 @@ pub fn is_write(op: &Op) -> bool {
         | Op::ChangeBackups(_)
         | Op::RenewUser(_)
         | Op::RaiseReplicas(_)
+        | Op::SetLosses(_)
         | Op::SetUser(_)
         | Op::ChangeUserGroup(_)
         | Op::AddShareLink(_)

@@ -191,6 +191,7 @@ pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
         block_services: map.block_services.iter().map(disk).collect(),
         replicas: map.replicas,
         level: map.level,
+        layouts: map.layouts.clone(),
         access: map.access.as_ref().map(|access| pb::Access { closed: access.closed, ..Default::default() }),
         ..Default::default()
     }

@@ -37,6 +37,7 @@ impl Health {
         let disks_hash = spread::disks_hash(disks);
         let mut all = pb::ClusterSpans { counted_at: now.0, ..Default::default() };
         let (mut shapes, mut needed) = (BTreeMap::new(), BTreeMap::<u64, u64>::new());
+        let mut root_policies = None;
         for shard in groups.iter().filter_map(|place| ShardId::try_from(place.group).ok()).map(GroupId::from)
         {
             let counted = self.last_lead(shard).and_then(|lead| lead.spans.as_ref());
@@ -47,9 +48,12 @@ impl Health {
             all.shards_unknown += u32::from(!is_known || self.leader(shard, now).is_none());
             all.counted_at = all.counted_at.min(after.unwrap_or(Time::ZERO).0);
             let Some(counted) = counted else { continue };
+            root_policies = root_policies.or_else(|| counted.counts.root_policies.clone());
             for count in &counted.counts.shapes {
                 let Some(shape) = &count.shape else { continue };
-                let key = (shape.storage_class, shape.data, shape.parity, &shape.in_domains, &shape.on_disks);
+                let pb::Shape { storage_class, data, parity, in_domains, on_disks, on_drives, fit, is_small } =
+                    shape;
+                let key = (storage_class, data, parity, in_domains, on_disks, on_drives, fit, is_small);
                 let sum = shapes.entry(key).or_insert_with(|| pb::ShapeCount {
                     spans: 0,
                     files: 0,
@@ -65,7 +69,7 @@ impl Health {
         }
         let needed = needed.into_iter().map(|(domain, files)| pb::DomainFiles { domain, files }).collect();
         pb::ClusterSpans {
-            counts: Some(pb::SpanCounts { shapes: shapes.into_values().collect(), needed }),
+            counts: Some(pb::SpanCounts { shapes: shapes.into_values().collect(), needed, root_policies }),
             ..all
         }
     }

@@ -214,6 +214,7 @@ fn span_counts(counts: &pb::SpanCounts) -> Check {
     let is_valid = |shape: &pb::Shape| {
         shape.data.saturating_add(shape.parity) <= BLOCKS_PER_SPAN_MAX
             && fits(&shape.in_domains)
+            && fits(&shape.on_drives)
             && fits(&shape.on_disks)
     };
     match counts.shapes.iter().all(|count| count.shape.as_ref().is_some_and(is_valid)) {

@@ -154,6 +154,7 @@ fn writes(now: u64) -> Vec<Op> {
             change: Some(pb::change_handover::Change::Add(pb::Handover::default())),
         })],
         vec![renew(b"third"), renew(b"fourth")],
+        vec![Op::SetLosses(pb::SetLosses { losses: Some(1) })],
         vec![Op::RaiseReplicas(pb::RaiseReplicas { replicas: 1 })],
         vec![Op::ChangeBackups(pb::ChangeBackups { change: Some(pb::change_backups::Change::Ask(true)) })],
         vec![Op::Close(pb::Close {})],

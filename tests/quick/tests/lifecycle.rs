@@ -122,7 +122,7 @@ fn a_newer_format() {
     let format = fs::read_to_string(data.join("FORMAT")).unwrap();
     assert!(format.starts_with("eggsfs 2\n"), "{format}");
     // A later version may have more to say after its first line.
-    for newer in [format.replacen("eggsfs 2", "eggsfs 6", 1), "eggsfs 999\nand more\n".to_owned()] {
+    for newer in [format.replacen("eggsfs 2", "eggsfs 7", 1), "eggsfs 999\nand more\n".to_owned()] {
         fs::write(data.join("FORMAT"), newer).unwrap();
         refused_untouched(&data, &[], &["format", "newer"]);
     }
@@ -138,8 +138,8 @@ fn a_newer_format() {
         let file = data.join(part).join("FORMAT");
         let format = fs::read_to_string(&file).unwrap();
         // Earlier versions refuse it as this one refuses the next: they would ignore a part of what is in the rows.
-        assert!(format.starts_with("eggsfs 5\n"), "{part}: {format}");
-        fs::write(&file, format.replacen("eggsfs 5", "eggsfs 6", 1)).unwrap();
+        assert!(format.starts_with("eggsfs 6\n"), "{part}: {format}");
+        fs::write(&file, format.replacen("eggsfs 6", "eggsfs 7", 1)).unwrap();
         let before = without_locks(&data);
         up(&data, &[]).refused(&[part, "format", "newer"]);
         assert_same(Some(&before), Some(&without_locks(&data)), "refused");

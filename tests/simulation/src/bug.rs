@@ -2,6 +2,7 @@
 //! a store, a shell, a table or a network that does not do what it should.
 
 pub(crate) mod backups;
+mod drives;
 mod holds;
 mod leases;
 mod links;
@@ -18,7 +19,7 @@ use std::str::FromStr;
 use eggs_client_core::needs::Need;
 use eggs_machine::table::prefix_end;
 use eggs_machine::{Machine, Outcome, Row, Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, TransactionId, pb};
 use eggs_shard_core::ShardMachine;
@@ -361,6 +362,12 @@ bugs! {
     ExpireAnyVersion = "expire-any-version", caught by Due, seed 1 of Versions;
     /// A shard drops a version that is locked.
     DropIgnoresLock = "drop-ignores-lock", caught by ObjectLocks, seed 1 of Versions;
+    /// The blocks that a span had before it was refitted are not listed to be erased.
+    RefitForgetsBlocks = "refit-forgets-blocks", caught by Blocks, seed 1 of Drives;
+    /// One of its new blocks is listed with them.
+    RefitErasesNew = "refit-erases-new", caught by Blocks, seed 1 of Drives;
+    /// A span is exact once it was refitted, so it does not get its parity back.
+    RefitMakesExact = "refit-makes-exact", caught by Fitted, seed 1 of Drives;
 }
 
 impl Bug {
@@ -470,6 +477,7 @@ impl Machine for BuggyShard {
                 local::spoil(bug, tx, Time(at), &op)?;
                 leases::spoil(bug, tx, Time(at), &op)?;
                 holds::spoil(bug, tx, &op)?;
+                drives::spoil(bug, tx, &op)?;
                 tiers::spoil(bug, tx, &op)?;
                 backups::spoil(bug, tx, &op)?;
                 spoil_after(bug, tx, time, &op)?;
@@ -502,16 +510,24 @@ fn as_old_program<T: Table + ?Sized>(
     Ok(as_known_at(level, command))
 }
 
-/// Placeholders came with 0.3.0. To 0.1.0, `SetLevel` and what came with level 2 are operations without a meaning. No release knows
-/// the holders of files, or collects attributes.
+/// Placeholders came with 0.3.0. To 0.1.0, `SetLevel` and what came with level 2 are operations without a meaning. The holders of
+/// files and the collection of attributes came with 0.4.0. No release knows fitted spans.
 fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {
         op.op.take_if(|op| level < LEVEL_PAST && (is_local(op) || matches!(op, Op::SetLevel(_))));
         match &mut op.op {
             Some(Op::PutSmall(put)) => put.placeholder &= level >= LEVEL_PLACEHOLDERS,
-            Some(Op::HoldFiles(hold)) => hold.holder = 0,
-            Some(Op::CollectAttributes(_)) => op.op = None,
+            Some(Op::HoldFiles(hold)) if level < LEVEL_NEEDS => hold.holder = 0,
+            Some(Op::CollectAttributes(_)) if level < LEVEL_NEEDS => op.op = None,
+            Some(
+                Op::StartEden(pb::StartEden { span: Some(span), .. })
+                | Op::ExtendEden(pb::ExtendEden { span: Some(span), .. }),
+            ) => {
+                if let Some(pb::new_span::Body::Blocks(blocks)) = &mut span.body {
+                    blocks.fitting = None;
+                }
+            }
             _ => {}
         }
     }

@@ -142,6 +142,9 @@ impl World {
     }
 
     fn something(&mut self) {
+        if self.cluster.workload == crate::WorkloadKind::Drives && self.kernel.chance(400) {
+            return self.change_drives();
+        }
         match self.kernel.rng.random_range(0..1000) {
             0..130 => self.crash_one("crash", |node| matches!(node, Node::Shards(_))),
             130..200 => self.crash_one("crash", |node| matches!(node, Node::Coordinator(_))),

@@ -68,11 +68,17 @@ pub enum WorkloadKind {
     Offsite,
     /// Versions of S3 keys and their locks, beside expiry, purges and garbage collection
     Versions,
+    /// Files whose layouts follow the drives, while those are lost, drained and added
+    Drives,
 }
 
 impl WorkloadKind {
     fn has_loans(self) -> bool {
-        self.has_backups() || matches!(self, WorkloadKind::Loans | WorkloadKind::Tiers | WorkloadKind::Needs)
+        self.has_backups()
+            || matches!(
+                self,
+                WorkloadKind::Loans | WorkloadKind::Tiers | WorkloadKind::Needs | WorkloadKind::Drives
+            )
     }
 
     fn has_backups(self) -> bool {

@@ -6,17 +6,12 @@
 
 use eggs_proto::limits::{LEVEL, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 
-const _: () = assert!(
-    LEVEL == LEVEL_NEEDS,
-    "0.4.0 needs a variant of its own, and `as_old_program` must take out what came with the new level"
-);
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Release {
     V0_1,
     V0_2,
     V0_3,
-    /// Also stands for 0.4.0, which has the same level.
+    V0_4,
     Today,
 }
 
@@ -27,6 +22,7 @@ impl Release {
             Release::V0_1 => 0,
             Release::V0_2 => LEVEL_PAST,
             Release::V0_3 => LEVEL_PLACEHOLDERS,
+            Release::V0_4 => LEVEL_NEEDS,
             Release::Today => LEVEL,
         }
     }

@@ -111,6 +111,8 @@ pub enum Check {
     Fence,
     /// A bucket has the contents of the files that its manifests promise (BK-6, `check/backups/offsite`).
     Offsite,
+    /// Spans without a policy survive what the cluster should (SH-32, JA-17, `check/fitted`).
+    Fitted,
 }
 
 impl Check {

@@ -122,7 +122,7 @@ fn placeholders_work(hosts: &Hosts, runtime: &Runtime) -> bool {
 
 fn until_placeholders_work(hosts: &Hosts, runtime: &Runtime) {
     until("the switch to today's level", TOO_LONG, || placeholders_work(hosts, runtime).then_some(()));
-    assert_eq!(formats(hosts), ["eggsfs 5"; 9]);
+    assert_eq!(formats(hosts), ["eggsfs 6"; 9]);
 }
 
 impl Upgrade {

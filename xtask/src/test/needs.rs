@@ -52,7 +52,7 @@ pub const OF_SUITE: &[Need] = &[
         probe: "truncate -s 16M image; mkfs.ext4 -qF image; mkdir disk; unshare --mount mount -o loop image disk",
         tests: &[
             "^upgrade::",
-            "^root::(full_disk|heavy_crash|limits)::",
+            "^root::(drives|full_disk|heavy_crash|limits)::",
             "^root::mount::(cache::a_frozen|outages::a_dead_cache|suites::)",
             "^hosts::doctor::real_faults",
             "^hosts::exactly_once::.*full_disk",

@@ -171,6 +171,8 @@ sections! {
             "Size of the disks of a storage class; of a disk that is down, only what it holds";
         Gauge "eggs_shuckle_available_bytes" ["class"] "bytes":
             "Space that new blocks can take";
+        Gauge "eggs_shuckle_storable_bytes" [] "bytes":
+            "How much more can be stored in large files by the policies of `/`, without their redundancy";
         Gauge "eggs_shuckle_used_bytes" ["class"] "bytes":
             "Space that blocks take, also on disks that are down";
         Gauge "eggs_shuckle_blocks" ["class"] "blocks":
@@ -219,6 +221,8 @@ sections! {
             "1 while the disk takes no new blocks, as when it is still being opened";
         Counter "eggs_disk_io_errors_total" ["disk"] "errors":
             "Input/output errors";
+        Gauge "eggs_disk_write_seconds" ["disk"] "seconds":
+            "Median time of a recent flush, or of writing one MiB; 0 until there have been a few";
         Counter "eggs_disk_syncs_total" ["disk"] "syncs":
             "Times that segments were made durable";
         Counter "eggs_disk_sync_waiters_total" ["disk"] "writes":

@@ -164,6 +164,8 @@ pub fn back_on_disks(
     let best = choices.into_iter().max_by_key(|(layout, _)| layout.parity());
     let (layout, storage_class) =
         best.ok_or_else(|| LayoutError::Policies("there are no disks".to_owned()))?;
+    let layout =
+        layout.with_fitting(Some(eggs_proto::pb::Fitting::new(layout.fit(), layout.parity() as u32)));
     Ok(Storage::Blocks { layout, storage_class })
 }
 

@@ -7,7 +7,7 @@ use eggs_client::Usage;
 use eggs_proto::BlockServiceId;
 use eggs_proto::Time;
 use eggs_proto::pb::BlockServiceInfo;
-use eggs_report::{ClassSpace, Collection, Disk, heard_map};
+use eggs_report::{CanStore, ClassSpace, Collection, Disk, heard_map};
 use eggs_trees::{ClusterPath, DirectoryUsage, times};
 use jiff::tz::TimeZone;
 use serde::Serialize;
@@ -26,7 +26,8 @@ const TOTALS_MAX: Duration = Duration::from_secs(6);
 
 /// Print space used and free, by storage class and by disk
 ///
-/// The last lines say what uses it: live data and history. Those are sizes as files are read. The disks hold more for
+/// The last lines say how much more the policies of / can store, and what is stored: live data and history.
+/// Those are sizes as files are read. The disks hold more for
 /// redundancy, and less where files share contents, have holes, or are small enough to be kept with their names.
 /// `eggsctl du --past -h -d 1` says in which directories they are.
 ///
@@ -43,6 +44,7 @@ pub struct Df {
 
 #[derive(Debug, Serialize)]
 struct JsonDf {
+    can_store: Option<CanStore>,
     classes: Vec<ClassSpace>,
     disks: Vec<Disk>,
     /// The removal of deleted files.
@@ -95,6 +97,7 @@ impl Df {
         }
         let mut map = heard_map(client).await?;
         let collection = Collection::of(&map);
+        let can_store = CanStore::of(&map);
         sort_disks(&mut map);
         let classes = ClassSpace::all(&map.block_services);
         let (out, trees, root) = (&context.out, context.trees().await?, ClusterPath::root());
@@ -109,6 +112,7 @@ impl Df {
         }
         if self.json.json {
             out.json(&JsonDf {
+                can_store,
                 classes,
                 disks: Disk::all(&map),
                 collection,
@@ -122,6 +126,12 @@ impl Df {
             out.line(disk_table(&map.block_services))?;
             block_limit_line(&map.block_services).map_or(Ok(()), |line| out.line(line))?;
             out.line("")?;
+            if let Some(redundancy) = eggs_report::redundancy(&map) {
+                out.line(format_args!("redundancy:    {redundancy}"))?;
+            }
+            if let Some(can_store) = can_store {
+                out.line(format_args!("can store:     {}", can_store.text))?;
+            }
             if let Some(DirectoryUsage { usage, freed_by, .. }) = root {
                 out.line(format_args!(
                     "live data:     {} in {}",

@@ -1,8 +1,9 @@
 //! `disk`: lists, adds, replaces, drains and removes disks, and sets their flags.
 
 use clap::{Args, Subcommand};
+use eggs_proto::hardware::LOSSES_MAX;
 use eggs_proto::{flags, pb};
-use eggs_report::{disks, heard_map};
+use eggs_report::{disks, heard_map, redundancy, stranded_files};
 use eggs_trees::policy::shortages;
 
 use crate::args::{JsonFlag, SecretArgs};
@@ -61,7 +62,7 @@ enum DiskCommand {
     },
     /// Drain disks that work: they take no new blocks, and the janitor moves their blocks to others
     ///
-    /// All files stay as safe as they are, because a block is copied before it is removed. You can undo this until you
+    /// A block is copied before it is removed, and layouts follow the drives that are left. You can undo this until you
     /// remove the disk. Example: eggsctl disk drain 0x00c0ffee00c0ffee --wait; later: eggsctl disk drain
     /// 0x00c0ffee00c0ffee --undo
     Drain {
@@ -97,6 +98,17 @@ enum DiskCommand {
     /// back later counts as a new one. `eggsctl up` makes a new disk in the empty or missing directory of a disk that
     /// is off the list, or was removed and is empty, at its next start. Example: eggsctl disk forget 0x00c0ffee00c0ffee
     Forget(Chosen),
+    /// Choose how many drives may be lost at once
+    ///
+    /// It holds for all files without a policy `span`. They get more parity by themselves, but less only by `eggsctl restripe`. Example:
+    /// eggsctl disk set-losses 1
+    SetLosses {
+        /// 0 to 8, or auto: one of two or three drives, and two of more
+        #[arg(value_name = "N", value_parser = losses)]
+        losses: Losses,
+        #[command(flatten)]
+        secret: SecretArgs,
+    },
     /// Set and clear flags of disks: NO_READ, NO_WRITE, DECOMMISSIONED
     ///
     /// Example: eggsctl disk set-flags /disks/03 --set NO_WRITE
@@ -125,6 +137,18 @@ struct Chosen {
     json: JsonFlag,
     #[command(flatten)]
     secret: SecretArgs,
+}
+
+/// `None`: it follows the number of drives.
+#[derive(Debug, Clone, Copy)]
+struct Losses(Option<u32>);
+
+fn losses(text: &str) -> Result<Losses, String> {
+    match text.parse() {
+        Ok(losses @ ..=LOSSES_MAX) => Ok(Losses(Some(losses))),
+        _ if text == "auto" => Ok(Losses(None)),
+        _ => Err(format!("use 0 to {LOSSES_MAX}, or auto")),
+    }
 }
 
 fn flag(text: &str) -> Result<u32, String> {
@@ -171,6 +195,11 @@ impl Disk {
                 until_empty(context, &ids, wait).await
             }
             DiskCommand::Forget(chosen) => chosen.forget(context).await,
+            DiskCommand::SetLosses { losses, secret } => {
+                let client = context.admin(&secret).await?;
+                client.set_losses(losses.0).await?;
+                redundancy(&heard_map(client).await?).map_or(Ok(()), |text| context.out.line(text))
+            }
             DiskCommand::SetFlags { chosen, set, clear } => {
                 let all = |flags: &[u32]| flags.iter().fold(0, |all, flag| all | flag);
                 let (set, clear) = (all(&set), all(&clear));
@@ -186,6 +215,10 @@ impl Disk {
     }
 }
 
+fn usual_parity(map: &pb::ClusterMapReply) -> Option<u32> {
+    Some(map.layouts.as_ref()?.any_class?.large?.parity)
+}
+
 impl Chosen {
     /// Sets and clears flags, and returns the ids of the disks. `is_careful`: refuses if removing them may lose files.
     async fn change(&self, context: &Context, set: u32, clear: u32, is_careful: bool) -> Outcome<Vec<u64>> {
@@ -195,6 +228,7 @@ impl Chosen {
         if is_careful {
             disks::check_removal(&map, &ids)?;
         }
+        let parity_before = usual_parity(&map);
         client.set_flags(&ids, set, clear).await?;
         let map = client.cluster_map().await?;
         let takes_away = set & (flags::DECOMMISSIONED | flags::NO_WRITE) != 0;
@@ -202,6 +236,13 @@ impl Chosen {
             Ok(policies) if takes_away => shortages(&policies.effective, &map.block_services),
             _ => Vec::new(),
         };
+        let mut warnings = Vec::from_iter(warnings.iter().map(ToString::to_string));
+        if set & flags::DECOMMISSIONED != 0 && warnings.is_empty() {
+            let mut leaving = map.block_services.iter().filter(|disk| ids.contains(&disk.id));
+            warnings.extend(leaving.find_map(|disk| stranded_files(&map, disk)));
+            let weaker = redundancy(&map).filter(|_| usual_parity(&map) < parity_before);
+            warnings.extend(weaker.map(|text| format!("this leaves {text}")));
+        }
         print(context, map, &ids, self.json.json)?;
         context.out.flush()?;
         for warning in warnings {

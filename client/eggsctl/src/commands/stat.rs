@@ -300,6 +300,7 @@ mod tests {
                     cell_size: 4096,
                     blocks: vec![block(1), block(2)],
                     copy: None,
+                    fit: 0,
                 }),
             },
             Span { offset: 12, size: 10, crc: 3, storage_class: 0, inline: Default::default(), blocks: None },

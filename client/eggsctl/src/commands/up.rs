@@ -27,7 +27,6 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
 use crate::logs;
-use crate::output::count;
 
 /// How often a start says how many shards are left to check.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -60,8 +59,7 @@ pub struct Up {
     #[arg(long)]
     closed: bool,
 
-    /// Number of disks in the data directory, each a failure domain of its own [default: 8 in a new directory, else those it has]. Files over
-    /// 64 KiB need 6
+    /// Number of disks in the data directory [default: 8 in a new directory, else those it has]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
     disks: Option<u16>,
 
@@ -365,19 +363,11 @@ fn warn_of_disks(cluster: &Cluster) {
     for line in cluster.missing_disks() {
         eprintln!("eggsctl: up: {line}");
     }
-    let (needed, _) = eggs_proto::policy::default_blocks();
-    if cluster.disks() >= needed {
-        return;
+    if cluster.disks() == 1 {
+        eprintln!(
+            "eggsctl: up: there is one disk, so files have one copy. They get another when you add a drive with --disk"
+        );
     }
-    let advice = match cluster.has_named_disks() {
-        true => "add more with --disk, or choose fewer blocks with `eggsctl policy set`".to_owned(),
-        false => format!("start with --disks {needed} or more"),
-    };
-    eprintln!(
-        "eggsctl: up: {}: files over {} KiB need {needed} (RS(4,2)) and cannot be written; {advice}",
-        count(cluster.disks() as u64, "disk", "disks"),
-        eggs_proto::policy::DEFAULT_MIRROR_BYTES >> 10,
-    );
 }
 
 /// Records that this start serves S3, or warns if only an earlier one did. The address alone must not start a gateway, which would lack its

@@ -15,6 +15,7 @@ mod hosts;
 mod maintenance;
 mod mounts;
 mod replicas;
+mod room;
 mod safety;
 mod status;
 pub mod stopping;
@@ -27,8 +28,8 @@ use eggs_proto::pb;
 pub use eggs_shuckle_core::{Kind, State};
 
 pub use self::{
-    backups::*, disks::*, groups::*, hosts::*, maintenance::*, mounts::*, replicas::*, safety::*, status::*,
-    summary::*,
+    backups::*, disks::*, groups::*, hosts::*, maintenance::*, mounts::*, replicas::*, room::*, safety::*,
+    status::*, summary::*,
 };
 
 /// In nanoseconds.

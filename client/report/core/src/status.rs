@@ -27,7 +27,7 @@ pub struct Status {
     pub problems: Vec<String>,
     /// Worst first.
     pub reasons: Vec<Reason>,
-    /// Grants, access keys and mounts whose directories were removed, and a restore that awaits an admin. They leave the cluster healthy.
+    /// What needs attention but leaves the cluster healthy, such as a slow disk or a restore that awaits an admin.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     pub can_lose: CanLose,
@@ -97,8 +97,15 @@ pub struct Service {
 fn warnings(map: &pb::ClusterMapReply) -> Vec<String> {
     let mut found = findings::of(map);
     found.retain(|finding| {
-        matches!(finding.kind, Kind::DirectoryLost | Kind::Restored | Kind::QuotaNearlyFull)
-            && finding.state == State::Healthy
+        matches!(
+            finding.kind,
+            Kind::DirectoryLost
+                | Kind::Restored
+                | Kind::QuotaNearlyFull
+                | Kind::SlowDisk
+                | Kind::LayoutTooWide
+                | Kind::TooFewDrives
+        ) && finding.state == State::Healthy
     });
     found.into_iter().map(|finding| finding.text).collect()
 }

@@ -130,6 +130,23 @@ impl StopCheck {
     }
 }
 
+/// Why files may be unreadable while a host is down that may stop, because waiting would not help them.
+pub fn cost_of_stopping(map: &pb::ClusterMapReply, host: &str) -> Option<String> {
+    let safety = Safety::of(map);
+    let mut disks = needed_disks(map);
+    disks.retain(|disk| is_on(disk, host));
+    if !disks.iter().any(|disk| flags::readable(disk.flags)) {
+        return None;
+    }
+    let domains = BTreeSet::from_iter(disks.iter().map(|disk| &disk.failure_domain));
+    let is_needed = domains.len() > 1
+        || safety.needed.iter().any(|(domain, _)| domains.contains(domain))
+        || safety.spans.is_some_and(|spans| spans.without_parity > 0);
+    let has_no_spare = safety.spare.is_ok_and(|spare| spare.hosts == 0 && spare.disks.is_some());
+    (is_needed && has_no_spare)
+        .then(|| format!("files may be unreadable meanwhile: the cluster can lose {safety}"))
+}
+
 /// Whether the map has a store or a disk of this host.
 pub fn is_known(map: &pb::ClusterMapReply, host: &str) -> bool {
     map.stores.iter().any(|store| store.host == host)
@@ -208,7 +225,8 @@ fn without_blocks(
         return None;
     }
     let is_own = |domain: &str| disks.iter().any(|disk| is_on(disk, host) && disk.failure_domain == domain);
-    let is_needed = safety.needed.iter().any(|(domain, _)| is_own(domain));
+    let is_needed =
+        safety.needed.iter().any(|(domain, _)| is_own(domain)) || safety::awaiting_parity(map) > 0;
     disks.retain(|disk| !is_on(disk, host) && (!flags::readable(disk.flags) || disk.reported_blocks > 0));
     let exposure = exposure(map, &safety).filter(|obstacle| is_needed || obstacle.is_uncertainty());
     missing(map, &disks).or(exposure)
@@ -218,6 +236,13 @@ fn without_blocks(
 fn exposure(map: &pb::ClusterMapReply, safety: &Safety) -> Option<Obstacle> {
     if let Err(Unknown::Shards(_)) = safety.spare {
         return Some(Obstacle::Counting);
+    }
+    if let spans @ 1.. = safety::awaiting_parity(map) {
+        let text = format!(
+            "{} only one copy until the files are finished and stored again",
+            count(spans, "span has", "spans have")
+        );
+        return Some(Obstacle::Exposed { text, spans });
     }
     let spans = safety.spans.map_or(0, |spans| spans.exposed);
     safety::exposed(map).map(|text| Obstacle::Exposed { text, spans })

@@ -8,7 +8,7 @@ use eggs_shuckle_core::safety::Safety;
 use eggs_shuckle_core::{Capacity, Kind, State, View, summarize};
 use serde::Serialize;
 
-use crate::{BlockServiceCounts, CanLose, Group, Host, MILLISECOND, ShardCounts};
+use crate::{BlockServiceCounts, CanLose, CanStore, Group, Host, MILLISECOND, ShardCounts};
 
 /// What `/api/v1/status` answers.
 #[derive(Debug, Serialize)]
@@ -31,6 +31,8 @@ pub struct Summary {
     pub shard_counts: ShardCounts,
     pub block_service_counts: BlockServiceCounts,
     pub total: Space,
+    /// Null if large files go to a bucket.
+    pub can_store: Option<CanStore>,
     pub classes: Vec<Class>,
     pub failure_domains: Vec<FailureDomain>,
     pub crossdir: Crossdir,
@@ -183,6 +185,7 @@ impl Summary {
             shard_counts: ShardCounts::of(map),
             block_service_counts: BlockServiceCounts::of(map),
             total: summary.total.into(),
+            can_store: CanStore::of(map),
             classes: summary.classes.into_iter().map(class).collect(),
             failure_domains: summary.failure_domains.into_iter().map(domain).collect(),
             crossdir: Crossdir {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use eggs_client::Policies;
 use eggs_proto::flags;
+use eggs_proto::hardware::{Hardware, Request, Shortage as Lack};
 use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::{BlockServiceInfo, Shape};
-use eggs_proto::policy::{class_name, layout_name};
+use eggs_proto::policy::{self, class_name, layout_name};
 
 /// A layout for which there are too few disks or failure domains. It displays as a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +40,10 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
             warnings.extend(usable.is_empty().then_some(Shortage { prevents_writes: true, text }));
             continue;
         }
+        if let Some(fitting) = policy::fitting(policies).filter(|_| class != u32::from(CLASS_CLOUD)) {
+            warnings.extend(of_fitted(&Request::new(rule.max_size, class, fitting), disks));
+            continue;
+        }
         let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
         usable.iter().for_each(|disk| *domains.entry(&disk.failure_domain).or_default() += 1);
         let needed = (rule.data + rule.parity) as usize;
@@ -66,6 +71,21 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
     }
     warnings.dedup();
     warnings
+}
+
+/// A layout that follows the drives needs only enough of them for its least parity.
+fn of_fitted(request: &Request<'_>, disks: &[BlockServiceInfo]) -> Option<Shortage> {
+    let Err(Lack::Drives { needed, alive }) = Hardware::new(disks, None).fit(request) else { return None };
+    let class = match request.fitting.fit() {
+        eggs_proto::pb::Fit::InClass => format!("{} ", class_name(request.storage_class)),
+        _ => String::new(),
+    };
+    let lack = match alive {
+        0 => format!("no {class}disk takes blocks"),
+        _ => format!("a parity of {} needs {needed} {class}drives, there are {alive}", needed - 1),
+    };
+    let text = format!("{lack}: such files can neither be written nor moved to other disks");
+    Some(Shortage { prevents_writes: true, text })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use eggs_client::{Client, InodeId, Result, Space};
+use eggs_client::{Client, InodeId, Policies, Result, Room, Space};
 use tokio::sync::Mutex;
 
 /// Disks report their room about as often.
@@ -11,29 +11,39 @@ const KNOWN_FOR: Duration = Duration::from_secs(2);
 /// After this time, the former figure of a user's own part stays.
 const OWN_PART_MAX: Duration = Duration::from_secs(1);
 
-/// The room, and when it was asked for.
 #[derive(Debug, Default)]
-pub(crate) struct SpaceCache(Mutex<Option<(Instant, Space)>>);
+pub(crate) struct SpaceCache(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    asked_at: Option<Instant>,
+    room: Room,
+    own_bytes: u64,
+}
 
 impl SpaceCache {
-    /// However many programs ask, the registry is asked once in [`KNOWN_FOR`]. For a user without a role, only what the user may read below
-    /// `root` counts as used.
-    pub async fn get(&self, client: &Client, root: InodeId) -> Result<Space> {
+    /// The space for files with these policies. However many programs ask, the registry is asked once in [`KNOWN_FOR`]. For a user
+    /// without a role, only what the user may read below `root` counts as used.
+    pub async fn get(&self, client: &Client, root: InodeId, policies: &Policies) -> Result<Space> {
         let mut known = self.0.lock().await;
-        if let Some((asked_at, space)) = *known
-            && asked_at.elapsed() < KNOWN_FOR
-        {
-            return Ok(space);
+        if known.asked_at.is_none_or(|asked_at| asked_at.elapsed() >= KNOWN_FOR) {
+            let asked_at = Instant::now();
+            // A registry that has just begun to lead has not heard of all disks.
+            if let Some(room) = client.room().await? {
+                known.room = room;
+            }
+            if client.is_limited()
+                && let Ok(Ok(bytes)) = tokio::time::timeout(OWN_PART_MAX, own_bytes(client, root)).await
+            {
+                known.own_bytes = bytes;
+            }
+            known.asked_at = Some(asked_at);
         }
-        let asked_at = Instant::now();
-        // A registry that has just begun to lead has not heard of all disks.
-        let mut space = client.space().await?.or(known.map(|(_, space)| space)).unwrap_or_default();
+        let mut space = known.room.space_for(policies);
         if client.is_limited() {
-            let own = tokio::time::timeout(OWN_PART_MAX, own_bytes(client, root)).await;
-            space.used = own.ok().and_then(Result::ok).or(known.map(|(_, space)| space.used)).unwrap_or(0);
+            space.used = known.own_bytes;
             space.capacity = space.used.saturating_add(space.available);
         }
-        *known = Some((asked_at, space));
         Ok(space)
     }
 }

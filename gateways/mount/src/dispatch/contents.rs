@@ -170,9 +170,12 @@ impl Mount {
         let mount = Arc::clone(self);
         self.spawn(async move {
             let root = mount.names().directory_for_space(NodeId::ROOT);
-            let space = mount.space.get(&mount.cluster.client, root).await;
             let directory = mount.names().directory_for_space(node);
-            let Headroom { bytes, entries } = match mount.writable.shared.with_quotas(directory).await {
+            let directory = mount.writable.shared.with_quotas(directory).await;
+            let policies =
+                directory.as_ref().map(|directory| directory.policies().clone()).unwrap_or_default();
+            let space = mount.space.get(&mount.cluster.client, root, &policies).await;
+            let Headroom { bytes, entries } = match directory {
                 Some(directory) => directory.headroom().await,
                 None => Headroom::default(),
             };

@@ -264,7 +264,8 @@ impl Shared {
 
     /// The same, for publications. Their writes were admitted, so no quota may refuse them.
     pub async fn without_quotas(&self, inode: InodeId) -> Result<Directory, ClientError> {
-        let mut policies = self.policies(inode).await?;
+        // The defaults keep the least parity of the quotas.
+        let mut policies = self.client.with_defaults(self.policies(inode).await?);
         if let Some(retention) = &mut policies.retention {
             retention.quotas.clear();
         }

@@ -30,7 +30,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::ExtendEden, choices: 
         context.append(file, &mut row, span)?;
     }
     let blocks = context.place(file, &mut row, op.span, &choices.block_services)?;
-    Ok(context.keep_eden(file, &mut row, blocks, choices.under_spread)?)
+    Ok(context.keep_eden(file, &mut row, blocks, choices)?)
 }
 
 pub(crate) fn certify_early(

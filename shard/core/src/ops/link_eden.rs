@@ -67,7 +67,7 @@ fn park(
     let pieces = pb::NewPieces { pieces: vec![whole], ..Default::default() };
     let accepted = context.accept_pieces(keeper, &mut keeper_row, 0, Some(&pieces))?;
     context.add_pieces(keeper, &accepted)?;
-    Ok(context.keep_eden(keeper, &mut keeper_row, Vec::new(), false)?)
+    Ok(context.keep_eden(keeper, &mut keeper_row, Vec::new(), choices)?)
 }
 
 /// Where a file is published.

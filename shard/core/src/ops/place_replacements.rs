@@ -118,5 +118,5 @@ pub(crate) fn apply(
         }),
         ..Default::default()
     };
-    Ok(context.keep_eden(eden, &mut row, placed, choices.under_spread)?)
+    Ok(context.keep_eden(eden, &mut row, placed, choices)?)
 }

@@ -32,7 +32,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::ReplaceBlocks, choic
     let placed = placed_blocks(blocks, indexes);
     row.garbage.extend(replaced);
     row.moved.retain(|index| !op.indexes.contains(index));
-    Ok(context.keep_eden(file, &mut row, placed, choices.under_spread)?)
+    Ok(context.keep_eden(file, &mut row, placed, choices)?)
 }
 
 pub(crate) fn pending_blocks(row: &mut pb::EdenRow) -> Result<&mut pb::Blocks, pb::Error> {

@@ -43,7 +43,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::StartEden, choices: &
     context.list_lenders(&mut row, &op.lenders)?;
     let file = context.new_inode(InodeType::File)?;
     let blocks = context.place(file, &mut row, op.span, &choices.block_services)?;
-    Ok(context.keep_eden(file, &mut row, blocks, choices.under_spread)?)
+    Ok(context.keep_eden(file, &mut row, blocks, choices)?)
 }
 
 /// Refuses what is neither a directory of this shard nor a published file.

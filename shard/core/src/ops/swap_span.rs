@@ -1,4 +1,5 @@
 //! SwapSpan: a span on disks gets a copy in a bucket, a span that is in both loses one of them, or a span in a bucket returns to the disks.
+//! Or a fitted span gets another layout.
 //! What it loses becomes the garbage of an eden file. It never loses its last set of blocks, and gets blocks only with their proofs (TI-1).
 
 use eggs_machine::TableError;
@@ -18,7 +19,6 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapSpan, choices: &
     if let Some(Change::ToDisks(add)) = &op.change
         && old.is_object()
     {
-        let is_on_disks = |span: &pb::Span| span.storage_class != u32::from(CLASS_CLOUD);
         let (eden, row, new) = proven_span(context, add, choices, is_on_disks, "span on disks")?;
         if (new.size, new.crc) != (old.size, old.crc) {
             return Err(changed().into());
@@ -31,7 +31,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapSpan, choices: &
         return done();
     }
     let on_disks = old.blocks.clone().filter(|_| !old.is_object()).ok_or_else(changed)?;
-    let with_copy = |copy| pb::Span { blocks: Some(pb::Blocks { copy, ..on_disks }), ..old.clone() };
+    let with_blocks = |blocks| pb::Span { blocks: Some(blocks), ..old.clone() };
+    let with_copy = |copy| with_blocks(pb::Blocks { copy, ..on_disks.clone() });
     let object = old.copy_block();
     match (&op.change, old.copy()) {
         (Some(Change::Add(add)), None) => {
@@ -52,10 +53,29 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SwapSpan, choices: &
             context.note_uncopied(file)?;
             context.note_file(file)?;
         }
+        (Some(Change::Refit(pb::Refit { blocks: Some(add), first_block })), _) => {
+            let (eden, row, mut new) = proven_span(context, add, choices, is_on_disks, "span on disks")?;
+            let is_meant = on_disks.blocks.first().is_some_and(|first| first.block == *first_block);
+            if !is_meant || on_disks.fit() == pb::Fit::Exact || (new.size, new.crc) != (old.size, old.crc) {
+                return Err(changed().into());
+            }
+            new.blocks.iter_mut().for_each(|blocks| blocks.copy.clone_from(&on_disks.copy));
+            discard(context, &on_disks.blocks)?;
+            replace(context, file, &old, &pb::Span { offset: old.offset, ..new })?;
+            context.note_file(file)?;
+            context.expire(eden, row)?;
+        }
+        (&Some(Change::SetFit(fit)), _) if pb::Fit::try_from(fit).is_ok() && is_on_disks(&old) => {
+            replace(context, file, &old, &with_blocks(pb::Blocks { fit, ..on_disks.clone() }))?;
+        }
         (None, _) => return Err(ShardError::Malformed.with("no change of the span").into()),
         _ => return Err(changed().into()),
     }
     done()
+}
+
+fn is_on_disks(span: &pb::Span) -> bool {
+    span.storage_class != u32::from(CLASS_CLOUD)
 }
 
 /// Takes its only span from an eden file. `what` names the spans that `fits` accepts.

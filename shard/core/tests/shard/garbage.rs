@@ -40,7 +40,13 @@ fn abandoned(shard: &mut Shard) -> u64 {
             ..Default::default()
         })));
     }
-    shard.ok(Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes: vec![3], avoid: vec![] }));
+    shard.ok(Op::ReplaceBlocks(pb::ReplaceBlocks {
+        file,
+        cookie,
+        indexes: vec![3],
+        avoid: vec![],
+        may_narrow: false,
+    }));
     assert!(shard.garbage().iter().all(|block| block.file != file), "it has a writer");
     shard.ok(Op::AbandonEden(pb::AbandonEden { file, cookie }));
     file

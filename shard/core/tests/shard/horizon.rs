@@ -70,7 +70,7 @@ const WAYS: [(&str, Way); 11] = [
     ("replaced in writing", |shard, _| {
         let mut placed = eden(shard.ok(start(ROOT, Some(span()))));
         let (file, cookie) = (placed.file, placed.cookie);
-        let replace = pb::ReplaceBlocks { file, cookie, indexes: vec![0], avoid: vec![] };
+        let replace = pb::ReplaceBlocks { file, cookie, indexes: vec![0], avoid: vec![], may_narrow: false };
         placed.blocks[0] = eden(shard.ok(Op::ReplaceBlocks(replace))).blocks.remove(0);
         shard.ok(publish(&placed, certify(&placed), "g", 1000, 77));
     }),

@@ -58,6 +58,7 @@ fn new_spans() -> impl Strategy<Value = Option<pb::NewSpan>> {
                     blocks,
                     spills: avoid.len() % 2 == 1,
                     avoid,
+                    fitting: None,
                 }))
             }
         ),
@@ -79,7 +80,8 @@ fn new_spans() -> impl Strategy<Value = Option<pb::NewSpan>> {
 fn reserving_ops() -> impl Strategy<Value = Op> {
     let reserve = (ids(), prop::array::uniform3(numbers())).prop_map(|(directory, numbers)| {
         let [storage_class, data, parity] = numbers;
-        let reserve = Some(pb::ReservedLayout { storage_class, data, parity });
+        let reserve =
+            Some(pb::ReservedLayout { storage_class, data, parity, fitting: None, is_small: false });
         Op::StartEden(pb::StartEden { directory, reserve, ..Default::default() })
     });
     let link = (ids(), times(), certifications(), new_spans(), more());
@@ -214,7 +216,7 @@ pub fn client_ops() -> impl Strategy<Value = Op> {
             Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span, ..Default::default() })
         }),
         (ids(), times(), prop::collection::vec(numbers(), 0..4)).prop_map(|(file, cookie, indexes)| {
-            Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid: vec![1] })
+            Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid: vec![1], may_narrow: false })
         }),
         (ids(), times(), certifications(), ids(), names(), any::<i32>(), times()).prop_map(
             |(file, cookie, certify, directory, name, replace, size)| {
@@ -614,6 +616,9 @@ fn reads() -> impl Strategy<Value = Read> {
                     parity: limit,
                     in_domains,
                     on_disks: vec![],
+                    fit: 0,
+                    is_small: false,
+                    on_drives: Vec::new(),
                 });
                 Read::ListUnderSpread(pb::ListUnderSpread { shape, after_file, limit })
             }

@@ -295,7 +295,13 @@ fn replacements_that_cannot_be() {
             span: Some(zeros_span(0, 5)),
             ..Default::default()
         }),
-        Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes: vec![0], avoid: vec![] }),
+        Op::ReplaceBlocks(pb::ReplaceBlocks {
+            file,
+            cookie,
+            indexes: vec![0],
+            avoid: vec![],
+            may_narrow: false,
+        }),
         swap_contents(inline, &placed, certify),
     ] {
         assert_ne!(shard.refused(op), ShardError::Expired);
@@ -622,7 +628,13 @@ fn a_moved_block_that_its_writer_has_placed_anew_needs_a_proof() {
     let file = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 5, 4, 2)))));
     let span = in_writing(&shard, file.file).remove(0);
     move_block(&mut shard, file.file, &span, 4);
-    let replace = pb::ReplaceBlocks { file: file.file, cookie: file.cookie, indexes: vec![4], avoid: vec![] };
+    let replace = pb::ReplaceBlocks {
+        file: file.file,
+        cookie: file.cookie,
+        indexes: vec![4],
+        avoid: vec![],
+        may_narrow: false,
+    };
     let placed = eden(shard.ok(Op::ReplaceBlocks(replace)));
     let mut proofs = Shard::proofs(&file.blocks);
     let certify = |proofs: &Vec<bytes::Bytes>| Some(pb::CertifySpan { offset: 0, proofs: proofs.clone() });

@@ -13,7 +13,8 @@ const SIZE: u32 = 5000;
 const CRC: u32 = 77;
 
 fn reserve(storage_class: u32) -> Op {
-    let reserve = Some(pb::ReservedLayout { storage_class, data: 1, parity: 2 });
+    let reserve =
+        Some(pb::ReservedLayout { storage_class, data: 1, parity: 2, fitting: None, is_small: false });
     Op::StartEden(pb::StartEden { directory: ROOT, reserve, ..Default::default() })
 }
 

@@ -428,6 +428,7 @@ pub fn blocks_span(offset: u64, size: u32, crc: u32, data: u32, parity: u32) -> 
             blocks: (0..data + parity).map(block).collect(),
             avoid: Vec::new(),
             spills: false,
+            fitting: None,
         })),
     }
 }

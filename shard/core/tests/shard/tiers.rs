@@ -135,7 +135,13 @@ fn a_copy_is_a_proven_object_with_the_bytes_of_its_span() {
     assert_eq!(shard.refused(Op::SwapSpan(inside)), ShardError::Changed);
     // The object is placed again between the leader's check of the proof and the swap.
     let command = shard.prepare(vec![swap(file, Change::Add(good.clone()))], true).unwrap();
-    let again = pb::ReplaceBlocks { file: good.eden, cookie: good.cookie, indexes: vec![0], avoid: vec![] };
+    let again = pb::ReplaceBlocks {
+        file: good.eden,
+        cookie: good.cookie,
+        indexes: vec![0],
+        avoid: vec![],
+        may_narrow: false,
+    };
     shard.ok(Op::ReplaceBlocks(again));
     assert_eq!(answer(&shard.apply(&command)[0]), Err(ShardError::BadProof));
 }

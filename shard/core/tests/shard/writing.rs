@@ -181,6 +181,7 @@ fn proofs_of_blocks_replaced_meanwhile_are_refused() {
         cookie: file.cookie,
         indexes: vec![2],
         avoid: vec![],
+        may_narrow: false,
     });
     shard.ok(replace);
     let results = shard.apply(&command);
@@ -198,6 +199,7 @@ fn blocks_are_replaced_in_mid_write() {
             cookie: file.cookie,
             indexes: indexes.to_vec(),
             avoid: avoid.to_vec(),
+            may_narrow: false,
         })
     };
     let replaced = eden(shard.ok(replace(&[5, 2], &[]))).blocks;
@@ -230,8 +232,13 @@ fn replacements_that_cross_each_other_stay_apart() {
     let unused: Vec<u64> =
         (1..=8).filter(|id| file.blocks.iter().all(|block| block.block_service != *id)).collect();
     let replace = |index| {
-        let replace =
-            pb::ReplaceBlocks { file: file.file, cookie: file.cookie, indexes: vec![index], avoid: vec![] };
+        let replace = pb::ReplaceBlocks {
+            file: file.file,
+            cookie: file.cookie,
+            indexes: vec![index],
+            avoid: vec![],
+            may_narrow: false,
+        };
         let op = Some(pb::WriteOp { op: Some(Op::ReplaceBlocks(replace)) });
         pb::ChosenOp { op, block_services: vec![unused[0]], ..Default::default() }
     };

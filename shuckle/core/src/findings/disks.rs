@@ -37,6 +37,7 @@ pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
     rule(|info| is_missing_disk(info) && !is_lost(info), |disks| missing(Kind::DisksDown, disks, "down"));
     rule(|info| is_away(info) && flags::is_bucket(info.flags), missing_buckets);
     rule(|info| info.io_errors > 0 && info.flags & (flags::LOST | flags::DECOMMISSIONED) == 0, failing);
+    rule(|info| info.is_slow && flags::writable(info.flags), slow);
     rule(|info| is_read_only(info) && !flags::is_bucket(info.flags), read_only);
     rule(|info| is_read_only(info) && flags::is_bucket(info.flags), shared_buckets);
     rule(|info| info.erased_blocks() == ErasedBlocks::Kept, keeps_erased_blocks);
@@ -120,6 +121,16 @@ fn failing(disks: &[&BlockServiceInfo]) -> Finding {
     Finding::degraded(Kind::DiskErrors, text(disks, "with input/output errors"), advice)
         .with_title(title(disks, "reporting input/output errors"))
         .with_command(command)
+}
+
+fn slow(disks: &[&BlockServiceInfo]) -> Finding {
+    let millis = disks.iter().map(|info| info.write_micros / 1000).max().unwrap_or(0);
+    let text = text(disks, &format!("slow, with up to {millis} ms for a write"));
+    let advice =
+        "check the drive, its cable, and what else uses it. `eggsctl disk drain ID --wait` empties it";
+    let finding =
+        Finding::new(Kind::SlowDisk, Severity::Warning, text, advice).with_title(title(disks, "slow"));
+    finding.with_next("it gets fewer new blocks while other drives can take them")
 }
 
 fn read_only(disks: &[&BlockServiceInfo]) -> Finding {

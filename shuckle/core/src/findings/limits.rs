@@ -7,13 +7,14 @@ use eggs_proto::text::count;
 
 use super::{Finding, Severity};
 use crate::Kind;
-use crate::safety::Spans;
+use crate::safety::shapes;
 
 pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let Some(report) = map.janitor.as_ref().and_then(|janitor| janitor.limits.as_ref()) else {
         return Vec::new();
     };
-    let spans = Spans::of(map).map_or(0, |spans| spans.without_parity);
+    let exact = shapes(map).filter(|(shape, _)| shape.parity == 0 && !shape.is_fitted());
+    let spans = exact.map(|(_, spans)| spans).fold(0, u64::saturating_add);
     let mut found = Vec::from_iter(report.nearly_full.as_ref().map(nearly_full));
     found.extend(
         report.without_parity.as_ref().filter(|_| spans > 0).map(|paths| without_parity(spans, paths)),

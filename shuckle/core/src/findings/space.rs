@@ -2,19 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use eggs_proto::policy::class_name;
-use eggs_proto::text::thousands;
+use eggs_proto::hardware::{Shortage, Storable};
+use eggs_proto::policy::{self, class_name};
+use eggs_proto::text::{size, thousands};
 use eggs_proto::{flags, pb};
 
 use super::{Finding, Severity, disks, names};
-use crate::{Capacity, Kind, away};
+use crate::{Capacity, Kind, State, away};
 
 /// A class of disks with less than one part in this many free is nearly full.
 const NEARLY_FULL_PARTS: u64 = 10;
+const WRITES_FAIL: &str = "writes fail when the disks are full";
 
 pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let classes = Capacity::by_class(map);
-    let full = classes.iter().filter_map(|(&class, space)| nearly_full(class, space));
+    let mut full = Vec::from_iter(classes.iter().filter_map(|(&class, space)| nearly_full(class, space)));
+    full.extend(little_storable(map).filter(|found| found.kind == Kind::Full || full.is_empty()));
     // Disks near their limit report less room, so that finding comes first.
     block_limit(map).into_iter().chain(full).chain(metadata_full(map)).collect()
 }
@@ -41,10 +44,48 @@ fn nearly_full(class: u32, space: &Capacity) -> Option<Finding> {
     }
     let left = u128::from(space.available_bytes) * 100 / u128::from(space.capacity_bytes.max(1));
     let text = format!("{} disks are nearly full: {left} % is left", class_name(class));
+    Some(lacks_room(Kind::NearlyFull, text).with_next(WRITES_FAIL))
+}
+
+/// Unequal drives may have much room that no layout can use.
+fn little_storable(map: &pb::ClusterMapReply) -> Option<Finding> {
+    if map.layouts.is_none() || map.listening || policy::root_spills(map) {
+        return None;
+    }
+    let storable = Storable::of_root(map)?;
+    let left = size(storable.bytes);
+    match storable.layout {
+        Ok(_) if storable.bytes >= storable.capacity_bytes / NEARLY_FULL_PARTS => None,
+        Ok(_) => {
+            let text = format!("the cluster is nearly full: {left} more can be stored");
+            Some(lacks_room(Kind::NearlyFull, text).with_next(WRITES_FAIL))
+        }
+        Err(Shortage::Room(_)) => {
+            let text =
+                format!("the cluster is full: too few drives have room for a large file ({left} is left)");
+            Some(Finding { severity: Severity::Critical, ..lacks_room(Kind::Full, text) })
+        }
+        Err(Shortage::Drives { needed, alive }) => too_few_disks(map, needed, alive),
+    }
+}
+
+/// If the missing disks would be enough, their own findings say what to do.
+fn too_few_disks(map: &pb::ClusterMapReply, needed: u32, alive: u32) -> Option<Finding> {
+    let missing = map.block_services.iter().filter(|info| away::is_away(info) || info.read_only).count();
+    if Capacity::of_disks(map).disks_writable == 0 || alive as usize + missing >= needed as usize {
+        return None;
+    }
+    let text =
+        format!("large files cannot be stored: the settings of / need {needed} disks, and find {alive}");
+    let command = "eggsctl policy unset / span block";
+    let advice = format!("add disks, lower `--min-parity`, or let the layout follow the drives: `{command}`");
+    Some(Finding::critical(Kind::Full, State::Degraded, text, advice).with_command(command))
+}
+
+fn lacks_room(kind: Kind, text: String) -> Finding {
     let command = "eggsctl purge PATH --older-than 7d";
     let advice = format!("add disks, or remove deleted files permanently: `{command}`");
-    let finding = Finding::degraded(Kind::NearlyFull, text, advice);
-    Some(finding.with_next("writes fail when the disks are full").with_command(command))
+    Finding::degraded(kind, text, advice).with_command(command)
 }
 
 /// A full store also reports a problem of its own, and that degrades the cluster.

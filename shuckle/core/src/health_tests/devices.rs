@@ -116,3 +116,22 @@ fn a_backup_counts_if_it_and_the_blocks_outlive_the_device_of_the_metadata() {
         format!("{all}: if it is lost, restore from the backup of 6 min ago in s3://b/p")
     );
 }
+
+#[test]
+fn disks_keep_their_drives_while_some_are_missing_after_a_restart() {
+    let mut registry = Registry::counting();
+    // Returns the drives of disks 1 to 3. Device 0 is that of a disk that is missing.
+    let mut start = |boot: u64, devices: [u64; 3]| {
+        let disk = |(id, device): (u64, u64)| {
+            let device = if device == 0 { 0 } else { boot << 32 | device };
+            pb::BlockServiceReport { failure_domain: "a".to_owned(), device, ..report(id) }
+        };
+        registry.ok(&disks("a:1", (1..).zip(devices).map(disk).collect()));
+        Vec::from_iter(registry.map().block_services[..3].iter().map(pb::BlockServiceInfo::drive))
+    };
+    assert_eq!(start(1, [5, 5, 5]), [1, 2, 3], "on one device, each directory counts");
+    assert_eq!(start(2, [6, 0, 6]), [1, 2, 3]);
+    assert_eq!(start(2, [6, 6, 7]), [1, 1, 3]);
+    assert_eq!(start(3, [7, 7, 0]), [1, 1, 3]);
+    assert_eq!(start(4, [0, 8, 9]), [1, 1, 3]);
+}

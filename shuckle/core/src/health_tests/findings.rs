@@ -65,6 +65,17 @@ fn spread_disks(map: &mut Map) -> &mut pb::ClusterSpans {
     map.spans.insert(pb::ClusterSpans::default())
 }
 
+/// The same at level 5.
+fn fitted(map: &mut Map) -> &mut pb::SpanCounts {
+    map.layouts = Some(pb::Layouts::default());
+    spread_disks(map).counts.get_or_insert_default()
+}
+
+fn leave_room_on_two(map: &mut Map, on_others: u64) {
+    fitted(map);
+    map.block_services[2..].iter_mut().for_each(|disk| disk.available_bytes = on_others);
+}
+
 fn limits(map: &mut Map) -> &mut pb::LimitsReport {
     map.janitor.as_mut().unwrap().limits.get_or_insert_default()
 }
@@ -261,6 +272,45 @@ const FAULTS: &[Fault] = &[
     (Kind::HotShard, Healthy, "shard 7 is heavy: it has 256 times", |map| map.groups[7].weight = 1 << 20),
     (Kind::BlockLimit, Degraded, "b:/disks/01 has 950 of 1,000", |map| {
         (map.block_services[0].blocks, map.block_services[0].blocks_max) = (950, 1000);
+    }),
+    (Kind::Full, Degraded, "the cluster is full", |map| leave_room_on_two(map, 0)),
+    (Kind::NearlyFull, Degraded, " GiB more can be stored", |map| leave_room_on_two(map, 1 << 30)),
+    (Kind::Full, Degraded, "need 14 disks", |map| {
+        let span =
+            Some(pb::SpanPolicy { rules: vec![pb::SpanRule { max_size: 1 << 20, data: 10, parity: 4 }] });
+        fitted(map).root_policies = Some(Box::new(pb::Policies { span, ..Default::default() }));
+    }),
+    (
+        Kind::LowParity,
+        Degraded,
+        "5 spans have too little redundancy to survive the loss of 2 drives",
+        |map| {
+            let shape = pb::Shape {
+                data: 2,
+                parity: 1,
+                storage_class: 3,
+                fit: pb::Fit::AnyClass.into(),
+                ..Default::default()
+            };
+            fitted(map).shapes.push(pb::ShapeCount { shape: Some(shape), spans: 5, files: 5 });
+        },
+    ),
+    (Kind::LayoutTooWide, Healthy, "4+2 would be lost with one host", |map| {
+        fitted(map);
+        expose(map);
+        map.block_services[..5].iter_mut().for_each(|disk| disk.failure_domain = "d1".to_owned());
+    }),
+    (Kind::TooFewDrives, Healthy, "one copy", |map| {
+        fitted(map);
+        map.block_services.truncate(1);
+    }),
+    (Kind::SlowDisk, Healthy, "1 disk slow, with up to 80 ms for a write: b:/disks/01", |map| {
+        // The second is on a device that another disk shows to be quick, and the fourth is alone in its class.
+        let disks = [(80, 1, 3), (90, 2, 3), (9, 2, 3), (99, 3, 2), (10, 4, 3), (40, 5, 3), (8, 6, 3)];
+        for (disk, (millis, device, class)) in map.block_services.iter_mut().zip(disks) {
+            (disk.write_micros, disk.device, disk.storage_class) = (millis * 1000, device, class);
+        }
+        crate::drives::mark_slow(&mut map.block_services);
     }),
 ];
 

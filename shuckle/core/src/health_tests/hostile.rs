@@ -34,6 +34,7 @@ fn hostile_report() -> impl Strategy<Value = pb::BlockServiceReport> {
             device: c,
             is_encrypted: byte % 2 == 0,
             blocks_max: c,
+            write_micros: 0,
         },
     )
 }

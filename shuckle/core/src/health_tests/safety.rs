@@ -9,9 +9,22 @@ use crate::safety::{Safety, is_current};
 /// Spans of RS(4,2), by their blocks in each domain.
 pub(super) fn counts(in_domains: &[u32], needed: &[&str]) -> pb::SpanCounts {
     let in_domains = in_domains.to_vec();
-    let shape = Some(pb::Shape { storage_class: 3, data: 4, parity: 2, in_domains, on_disks: Vec::new() });
+    let shape = Some(pb::Shape {
+        storage_class: 3,
+        data: 4,
+        parity: 2,
+        in_domains,
+        on_disks: Vec::new(),
+        fit: 0,
+        is_small: false,
+        on_drives: Vec::new(),
+    });
     let needed = needed.iter().map(|name| pb::DomainFiles { domain: domain_id(name), files: 20 }).collect();
-    pb::SpanCounts { shapes: vec![pb::ShapeCount { shape, spans: 20, files: 20 }], needed }
+    pb::SpanCounts {
+        shapes: vec![pb::ShapeCount { shape, spans: 20, files: 20 }],
+        needed,
+        root_policies: None,
+    }
 }
 
 impl Registry {
@@ -29,7 +42,12 @@ impl Registry {
     fn beat_all(&mut self) {
         self.beat_three(&["a", "b", "c"]);
         for (host, first) in [("a", 1), ("b", 4), ("c", 7)] {
-            let disk = |id| pb::BlockServiceReport { failure_domain: host.to_owned(), ..report(id) };
+            let disk = |id| pb::BlockServiceReport {
+                failure_domain: host.to_owned(),
+                capacity_bytes: 1000 << 30,
+                available_bytes: 600 << 30,
+                ..report(id)
+            };
             self.ok(&disks(&format!("{host}:1"), (first..first + 3).map(disk).collect()));
         }
     }

@@ -123,6 +123,7 @@ pub(super) fn find(map: &pb::ClusterMapReply, open: &Problems) -> Problems {
             // The event about the host says it.
             Kind::UnderReplicated => found.of_cluster(&finding, ""),
             Kind::DirectoryLost => found.of_cluster(&finding, &finding.text),
+            Kind::SlowDisk => found.of_cluster(&finding, &finding.title),
             _ if finding.affects_health() => found.of_cluster(&finding, &finding.text),
             _ => {}
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use eggs_proto::text::duration;
 use eggs_proto::{flags, pb};
 
-use super::fullest;
+use super::blocks_on;
 use crate::backups::{Backups, Place};
 
 /// The physical devices of a cluster.
@@ -116,19 +116,19 @@ impl Devices {
 
 /// How many of these devices a span of this shape can lose, whichever they are. `None`: all of them.
 fn spare<'a>(shape: &pb::Shape, devices: impl IntoIterator<Item = &'a Device<'a>>) -> Option<u32> {
-    let (mut disks, mut domains) = (Vec::new(), Vec::new());
+    let [mut domains, mut drives, mut disks] = [const { Vec::new() }; 3];
     for device in devices {
-        let of_class = device.iter().filter(|disk| disk.storage_class == shape.storage_class);
-        disks.push(of_class.clone().count());
-        domains.push(BTreeSet::from_iter(of_class.map(|disk| &disk.failure_domain)).len());
+        let of_pool = || device.iter().filter(|disk| shape.pool().has(disk.storage_class));
+        domains.push(BTreeSet::from_iter(of_pool().map(|disk| &disk.failure_domain)).len());
+        drives.push(BTreeSet::from_iter(of_pool().map(|disk| disk.drive())).len());
+        disks.push(of_pool().count());
     }
-    disks.sort_unstable_by(|a, b| b.cmp(a));
-    domains.sort_unstable_by(|a, b| b.cmp(a));
-    let (mut lost_disks, mut lost_domains) = (0, 0);
-    for (survived, (disks, domains)) in (0..).zip(disks.into_iter().zip(domains)) {
-        lost_disks += disks;
-        lost_domains += domains;
-        if fullest(&shape.on_disks, lost_disks).min(fullest(&shape.in_domains, lost_domains)) > shape.parity {
+    let mut sizes = [domains, drives, disks];
+    sizes.iter_mut().for_each(|sizes| sizes.sort_unstable_by(|a, b| b.cmp(a)));
+    let mut lost = [0; 3];
+    for (survived, device) in (0..).zip(0..sizes[0].len()) {
+        lost.iter_mut().zip(&sizes).for_each(|(lost, sizes)| *lost += sizes[device]);
+        if blocks_on(shape, lost) > shape.parity {
             return Some(survived);
         }
     }

@@ -32,7 +32,7 @@ pub(super) fn spoil<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) ->
     }
 }
 
-fn edit_edens<T: Table + ?Sized>(
+pub(super) fn edit_edens<T: Table + ?Sized>(
     tx: &mut Tx<'_, T>,
     change: impl Fn(&mut pb::EdenRow),
 ) -> Result<(), TableError> {

@@ -27,6 +27,7 @@ pub(crate) mod backups;
 pub(crate) mod cuts;
 pub(crate) mod edges;
 pub(crate) mod facts;
+mod fitted;
 pub(crate) mod ids;
 pub(crate) mod kept;
 pub(crate) mod late_blocks;
@@ -108,6 +109,11 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
     }
     if world.cluster.workload.has_backups() {
         of_backups(world, wrong);
+        return Ok(());
+    }
+    // The other scenarios need more disks.
+    if world.cluster.workload == crate::WorkloadKind::Drives {
+        wrong.extend(fitted::check(world).and_then(|()| safety::check(world)).err());
         return Ok(());
     }
     if wrong.is_empty() {

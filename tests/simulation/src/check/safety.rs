@@ -21,26 +21,7 @@ const LOOK: u64 = 200 * MILLISECOND;
 const KNOWN_AFTER: u64 = 60 * SECOND;
 
 pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
-    let mut spans: Vec<(InodeId, pb::Blocks)> = Vec::new();
-    for shard in world.cluster.shards() {
-        let host = world
-            .shard_host(shard)
-            .ok_or_else(|| Check::Safety.violated(format!("shard {shard} is not led")))?;
-        // The rows of files in writing come before those of spans.
-        let mut garbage = BTreeSet::new();
-        for (key, value) in host.store.rows(shard.into()) {
-            match Key::parse(&key) {
-                Some(Key::Eden(file)) if pb::EdenRow::decode(value.clone()).is_ok_and(|row| row.expired) => {
-                    garbage.insert(file);
-                }
-                Some(Key::Span(file, _)) if !garbage.contains(&file) => {
-                    let on_disks = pb::Span::decode(value).ok().filter(|span| !span.is_object());
-                    spans.extend(on_disks.and_then(|span| Some((file, span.blocks?))));
-                }
-                _ => {}
-            }
-        }
-    }
+    let spans = spans_on_disks(world, |row| row.expired)?;
     world.move_to_rack();
     let begun = world.kernel.now;
     loop {
@@ -54,6 +35,34 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
             _ => world.run_for(LOOK)?,
         }
     }
+}
+
+/// The spans of all files but the eden files that `is_left_out`.
+pub(super) fn spans_on_disks(
+    world: &World,
+    is_left_out: fn(pb::EdenRow) -> bool,
+) -> Result<Vec<(InodeId, pb::Blocks)>, Violation> {
+    let mut spans: Vec<(InodeId, pb::Blocks)> = Vec::new();
+    for shard in world.cluster.shards() {
+        let host = world
+            .shard_host(shard)
+            .ok_or_else(|| Check::Safety.violated(format!("shard {shard} is not led")))?;
+        // The rows of files in writing come before those of spans.
+        let mut left_out = BTreeSet::new();
+        for (key, value) in host.store.rows(shard.into()) {
+            match Key::parse(&key) {
+                Some(Key::Eden(file)) if pb::EdenRow::decode(value.clone()).is_ok_and(is_left_out) => {
+                    left_out.insert(file);
+                }
+                Some(Key::Span(file, _)) if !left_out.contains(&file) => {
+                    let on_disks = pb::Span::decode(value).ok().filter(|span| !span.is_object());
+                    spans.extend(on_disks.and_then(|span| Some((file, span.blocks?))));
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(spans)
 }
 
 /// Returns false if the map gives no number.

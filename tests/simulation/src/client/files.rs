@@ -91,13 +91,13 @@ pub(crate) struct Written {
     pub size: u64,
 }
 
-enum Prepared {
+pub(super) enum Prepared {
     Plain(pb::NewSpan),
     Blocks(pb::NewSpan, pb::NewBlocks, Box<Encoded>),
 }
 
 impl Prepared {
-    fn new(
+    pub fn new(
         calls: &Calls,
         storage: Result<Storage, LayoutError>,
         offset: u64,
@@ -134,7 +134,7 @@ impl Prepared {
         }
     }
 
-    fn span(&self) -> pb::NewSpan {
+    pub fn span(&self) -> pb::NewSpan {
         match self {
             Prepared::Plain(span) | Prepared::Blocks(span, ..) => span.clone(),
         }
@@ -208,7 +208,8 @@ impl Calls {
         until: u64,
     ) -> Result<Option<Written>, FileError> {
         let is_in_cloud = self.writes_to_bucket && self.has_bucket() && self.port.chance(IN_CLOUD);
-        let rules = if is_in_cloud { Rules::new(&in_cloud(policies)) } else { Rules::new(policies) };
+        let rules =
+            if is_in_cloud { Rules::new(&in_cloud(policies)) } else { Rules::new(&self.fitted(policies)) };
         let rules = rules.map_err(|error| FileError::Wrong(error.to_string()))?;
         let step = rules.span_bytes_max() as usize;
         let mut eden: Option<pb::EdenReply> = None;
@@ -236,8 +237,16 @@ impl Calls {
                     })
                 }
             };
-            let placed = self.eden(beside, op, until).await?;
+            let placed = match self.eden(beside, op, until).await {
+                Err(FileError::Refused(ShardError::UnsupportedVersion, _)) => {
+                    return Err(FileError::Blocks("the shard cannot fit spans yet".to_owned()));
+                }
+                placed => placed?,
+            };
             let proofs = match &prepared {
+                Prepared::Blocks(_, blocks, _) if blocks.fitting.is_some() => {
+                    Box::pin(self.write_fitted(&prepared, &placed, until)).await?
+                }
                 Prepared::Blocks(_, blocks, _) if blocks.spills => {
                     self.write_or_spill(&prepared, bytes, &placed, until).await?
                 }
@@ -320,10 +329,22 @@ impl Calls {
         let Prepared::Blocks(_, blocks, encoded) = prepared else { return Ok(Vec::new()) };
         let mut span =
             WriteSpan::new(blocks, &eden.blocks).map_err(|error| FileError::Wrong(error.to_string()))?;
+        self.drive_write(directory, &mut span, encoded, eden, until).await
+    }
+
+    pub(super) async fn drive_write(
+        &self,
+        directory: InodeId,
+        span: &mut WriteSpan,
+        encoded: &Encoded,
+        eden: &pb::EdenReply,
+        until: u64,
+    ) -> Result<Vec<Bytes>, FileError> {
+        let may_narrow = span.is_fitted();
         let mut flying: Vec<(u64, WriteBlock)> = Vec::new();
         let (began, mut has_moved, mut look) = (self.port.now(), false, self.port.alarm(LOOK_EVERY));
         let replace = |indexes, avoid| {
-            let op = pb::ReplaceBlocks { file: eden.file, cookie: eden.cookie, indexes, avoid };
+            let op = pb::ReplaceBlocks { file: eden.file, cookie: eden.cookie, indexes, avoid, may_narrow };
             self.eden(directory, Op::ReplaceBlocks(op), until)
         };
         let replaced = |span: &mut WriteSpan, placed: pb::EdenReply| {
@@ -337,13 +358,13 @@ impl Calls {
                         None => span.failed(block.index, block.attempt, "nowhere".to_owned()),
                     },
                     WriteStep::Replace { indexes, avoid } => {
-                        replaced(&mut span, replace(indexes, avoid).await?)?;
+                        replaced(span, replace(indexes, avoid).await?)?;
                     }
                     WriteStep::Move { indexes, avoid } => match replace(indexes, avoid).await {
                         Err(FileError::Refused(ShardError::NoBlockServices, _)) => span.not_moved(),
                         placed => {
                             has_moved = true;
-                            replaced(&mut span, placed?)?;
+                            replaced(span, placed?)?;
                         }
                     },
                     WriteStep::Ready(proofs) => {

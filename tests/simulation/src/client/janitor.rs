@@ -16,12 +16,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_janitor_core::lost::{Limits, Watch};
-use eggs_janitor_core::{Need, Presence, Queue, Share, SpanKey, garbage};
+use eggs_janitor_core::{Need, Presence, Queue, Share, SpanKey, garbage, refit};
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::swap_span::Change;
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::{BlockError, BlockId, BlockServiceId, InodeId, ServiceError, ShardId, flags, pb};
+use eggs_proto::{
+    BlockError, BlockId, BlockServiceId, InodeId, ServiceError, ShardError, ShardId, flags, pb,
+};
 
 use super::backing::{Backer, Role};
 use super::calls::{Calls, GaveUp, refusal};
@@ -271,7 +273,9 @@ impl Janitor {
                 self.common.witnessed.note(InodeId(file), span);
                 living.extend(span.all_blocks().map(place));
                 let need = Need::of(span, &places.disks, &bad);
-                if need.any() {
+                let can_improve =
+                    || places.disks.shape(span).is_some_and(|shape| refit::is_due(&shape, &places.disks));
+                if need.any() || can_improve() {
                     let key = SpanKey { file: InodeId(file), offset: span.offset };
                     queue.offer(key, need.urgency(false));
                 }
@@ -362,8 +366,11 @@ impl Janitor {
         let Some(span) = reply.spans.into_iter().find(|span| span.offset == offset) else { return Ok(()) };
         let bad: BTreeSet<BlockOnDisk> = self.bad.keys().copied().collect();
         let need = Need::of(&span, &self.calls.map.borrow().disks, &bad);
-        if !need.any() || need.lost() {
+        if need.lost() {
             return Ok(());
+        }
+        if !need.any() {
+            return Box::pin(self.improve(file, &span, &bad)).await;
         }
         if let Some(object) = span.copy_block().filter(|_| need.drops_copy) {
             return self.calls.swap_span(file, &span, Change::DropCopy(object.block), self.until()).await;
@@ -381,11 +388,36 @@ impl Janitor {
             common.missing.borrow_mut().extend(missing);
         };
         let until = self.until();
-        self.calls.replace_blocks(file, &span, &indexes, until, placed, None).await?;
+        let narrower = refit::narrower(&span, &self.calls.map.borrow().disks, 0);
+        let until = if narrower.is_some() { until - PATIENCE + 2 * SECOND } else { until };
+        match (self.calls.replace_blocks(file, &span, &indexes, until, placed, None).await, narrower) {
+            (Err(FileError::Refused(ShardError::NoBlockServices, _)), Some(layout)) => {
+                Box::pin(self.calls.refit(file, &span, layout, self.until())).await?;
+            }
+            (replaced, _) => replaced?,
+        }
         if !self.common.janitor_rests.get() {
             self.common.repaired.set(self.common.repaired.get() + 1);
         }
         Ok(())
+    }
+
+    /// Gives a fitted span a better layout, or moves one of its blocks.
+    async fn improve(
+        &self,
+        file: InodeId,
+        span: &pb::Span,
+        bad: &BTreeSet<BlockOnDisk>,
+    ) -> Result<(), FileError> {
+        let disks = self.calls.map.borrow().disks.clone();
+        if let Some(layout) = refit::better(span, &disks, bad, 0) {
+            return self.calls.refit(file, span, layout, self.until()).await;
+        }
+        let is_due = disks.shape(span).is_some_and(|shape| refit::is_due(&shape, &disks));
+        let Some(step) = eggs_janitor_core::spread::step(span, &disks, bad).filter(|_| is_due) else {
+            return Ok(());
+        };
+        self.calls.replace_blocks(file, span, &step.need.copy, self.until(), || {}, None).await
     }
 
     /// Erases what nobody needs; how much there was.

@@ -13,6 +13,7 @@ mod changing;
 pub(crate) mod collecting;
 mod crossing;
 pub(crate) mod files;
+mod fitting;
 mod holding;
 pub(crate) mod janitor;
 mod keeping;

@@ -162,7 +162,11 @@ impl Calls {
 
 impl Workload {
     /// A file of a random shard, whoever made it, living or dead.
-    async fn any_file(&self, calls: &Calls, until: u64) -> Result<Option<pb::StoredFile>, FileError> {
+    pub(super) async fn any_file(
+        &self,
+        calls: &Calls,
+        until: u64,
+    ) -> Result<Option<pb::StoredFile>, FileError> {
         let moving = self.common.moving.borrow().last().copied().filter(|_| self.port().chance(60));
         if let Some(file) = moving {
             let files = calls.files_after(file.shard(), file.0 - 1, 1, until).await?.files;

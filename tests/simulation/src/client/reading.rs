@@ -49,7 +49,7 @@ impl Workload {
             87..89 => self.mkdir().await,
             89..93 => self.rmdir().await,
             93..95 => self.restripe().await,
-            _ => self.one_of_holds().await,
+            _ => Box::pin(self.one_of_holds()).await,
         }
     }
 

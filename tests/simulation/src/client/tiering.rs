@@ -50,7 +50,7 @@ impl Calls {
     }
 
     /// Stands still now and then, so that others change the span first.
-    async fn hesitate(&self) {
+    pub(super) async fn hesitate(&self) {
         if self.port.chance(20) {
             self.port.sleep(self.port.below(1500) as u64 * MILLISECOND).await;
         }

@@ -160,7 +160,7 @@ impl Workload {
             return self.one_of_links().await;
         }
         if self.port().cluster.workload == WorkloadKind::Holds {
-            return self.one_of_holds().await;
+            return Box::pin(self.one_of_holds()).await;
         }
         if self.port().cluster.workload == WorkloadKind::Readers {
             return Box::pin(self.one_of_readers()).await;
@@ -170,6 +170,9 @@ impl Workload {
         }
         if self.port().cluster.workload == WorkloadKind::Offsite {
             return self.one_of_offsite().await;
+        }
+        if self.port().cluster.workload == WorkloadKind::Drives {
+            return Box::pin(self.one_of_drives()).await;
         }
         if self.port().cluster.workload == WorkloadKind::Versions {
             return Box::pin(self.one_of_versions()).await;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use eggs_proto::BlockId;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{BlockId, flags, pb};
 use rand::Rng;
 
 use super::Fault;
@@ -30,6 +31,32 @@ impl World {
         self.kernel.note(format_args!("move the disks of {id} to rack {rack}"));
         if let Node::Blocks(host) = &mut self.nodes[id.0] {
             host.disks.iter_mut().for_each(|disk| disk.identity.failure_domain = format!("rack{rack}"));
+        }
+    }
+
+    /// Changes what the layouts follow.
+    pub(super) fn change_drives(&mut self) {
+        let disks = self.map().map(|map| map.block_services).unwrap_or_default();
+        let staying =
+            Vec::from_iter(disks.iter().filter(|disk| flags::writable(disk.flags)).map(|disk| disk.id));
+        match self.kernel.rng.random_range(0..10) {
+            0..3 if staying.len() > 3 => {
+                let block_services = vec![staying[self.kernel.rng.random_range(0..staying.len())]];
+                self.operator(Op::SetFlags(pb::SetFlags {
+                    block_services,
+                    set: flags::DECOMMISSIONED,
+                    clear: 0,
+                }));
+            }
+            0..4 => {
+                let (host, _) = self.random_disk();
+                self.add_disk(host);
+            }
+            4 => {
+                let losses = [None, Some(1), Some(3)][self.kernel.rng.random_range(0..3)];
+                self.operator(Op::SetLosses(pb::SetLosses { losses }));
+            }
+            _ => self.spoil_disk(),
         }
     }
 

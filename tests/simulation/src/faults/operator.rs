@@ -117,6 +117,7 @@ impl World {
             Release::V0_1 => ["upgrade from 0.1.0", "return to 0.1.0"],
             Release::V0_2 => ["upgrade from 0.2.0", "return to 0.2.0"],
             Release::V0_3 => ["upgrade from 0.3.0", "return to 0.3.0"],
+            Release::V0_4 => ["upgrade from 0.4.0", "return to 0.4.0"],
             Release::Today => ["reinstallation"; 2],
         };
         self.report.fault(if goes_back { back } else { upgrade });

@@ -40,6 +40,10 @@ fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
     if options.workload.has_backups() {
         return (Release::Today, Release::Today);
     }
+    if options.workload == WorkloadKind::Drives {
+        let is_old = options.faults && options.bug.is_none() && kernel.chance(300);
+        return if is_old { (Release::V0_4, Release::V0_4) } else { (Release::Today, Release::Today) };
+    }
     // All programs were replaced at once, as those of `eggsctl up` are. The cluster switches to today's level in its first seconds.
     let at_once = (Release::V0_1, Release::Today);
     // Clients change directories alone only after that switch.
@@ -179,14 +183,16 @@ impl World {
             let coordinator = Coordinator::new(&mut self.kernel, me, cluster.clone());
             self.add(Node::Coordinator(Box::new(coordinator)));
         }
-        for n in 0..BLOCK_HOSTS {
+        // With no disk to spare, every one that goes or comes changes the layouts.
+        let block_hosts = if options.workload == WorkloadKind::Drives { 3 } else { BLOCK_HOSTS };
+        for n in 0..block_hosts {
             let me = self.me(machines + n);
             let mut host = BlockHost::new(me, cluster.clone(), DISKS_PER_HOST, &mut self.kernel);
             host.bucket = self.common.bucket.clone().filter(|_| n < BUCKET_HOSTS);
             host.folders = Rc::clone(&self.common.backups.borrow().folders);
             self.add(Node::Blocks(Box::new(host)));
         }
-        let first = machines + BLOCK_HOSTS;
+        let first = machines + block_hosts;
         self.add_janitor(first, 0);
         for n in 1..=options.clients {
             let id = self.add_client(first + n, |me, port, common| {

@@ -128,7 +128,9 @@ fn three_disks_are_too_many_and_it_says_so() {
     wait_for_lost(&up, &["00", "01", "02"]);
     ctl.refused("cat /f", &["/f", "input/output error", "data lost"]);
     ctl.ok("stat /f");
-    // Small files need no disk; large ones have nowhere to go, and say that.
+    ctl.run_with(["put", "-", "/narrower"], &bytes(1_000_000, 3)).ok();
+    // Small files need no disk; large ones in an exact layout have nowhere to go, and say that.
+    let _ = ctl.run(["policy", "set", "/", "span=4K:inline,64M:4+2"]).code(0);
     ctl.run_with(["put", "-", "/small"], b"small").ok();
     ctl.run_with(["put", "-", "/large"], &bytes(1_000_000, 2)).refused(&[
         "/large",
@@ -334,6 +336,8 @@ fn a_full_disk_is_passed_by() {
 
     let up = Up::start(&data);
     let ctl = up.ctl();
+    // The default would refuse to have all blocks on the other drive.
+    let _ = ctl.run(["policy", "set", "/", "span=1M:4+2"]).code(0);
     let mut files = 0;
     let mut put = |count: u64| {
         for _ in 0..count {

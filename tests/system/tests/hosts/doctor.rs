@@ -89,7 +89,7 @@ fn real_faults_are_named_and_nothing_else() {
     ctl.ok("mkdir -p /w/h");
     drop(ctl.run(["policy", "set", "/w/h", "block=HDD"]).code(0));
     until("a pause", TOO_LONG, || (ctl.run(["gc", "pause"]).code == Some(0)).then_some(()));
-    until_named(&ctl, &["/w/h: 4+2 needs 6 HDD disks, there are 0", "collection is paused"]);
+    until_named(&ctl, &["/w/h: no HDD disk takes blocks", "collection is paused"]);
     drop(ctl.run(["gc", "run"]).code(0));
 
     // Of the six blocks of a file, one is damaged and two are on disks that vanish.

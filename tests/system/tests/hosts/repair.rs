@@ -383,6 +383,7 @@ fn what_there_is_no_room_for_does_not_hold_up_the_rest() {
         fs::write(source.join(format!("wide-{n}")), bytes(200_000, n)).unwrap();
     }
     let up = Up::start_with(&folder.path().join("data"), &[&["--disks", "8"], &EAGER[..]].concat());
+    up.ctl().ok("policy set / span=4K:inline,64K:mirror3,64M:4+2");
     up.ctl().in_folder(folder.path()).ok("put -r source /data");
     let cluster = Cluster { up, folder, source };
     let path = |disk: &str| cluster.disk(disk).display().to_string();

@@ -102,8 +102,8 @@ fn programs_read_what_was_put() {
     assert!(found.lines().count() > 400 && !found.contains(".eggs"));
     let space = statvfs(mount.path()).unwrap();
     let df = ctl.ok("df --json").json();
-    let capacity = df["classes"][0]["capacity_bytes"].as_u64().unwrap();
-    assert_eq!(space.f_blocks, capacity / space.f_frsize);
+    let storable = df["can_store"]["bytes"].as_u64().unwrap();
+    assert!((space.f_bavail * space.f_frsize).abs_diff(storable) < storable / 10, "{df}");
     assert!(space.f_bavail > 0 && space.f_bavail <= space.f_bfree);
     mount.stop();
     up.stop();

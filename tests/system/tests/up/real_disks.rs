@@ -106,7 +106,6 @@ fn a_file_names_the_disks_of_three_hosts_in_the_background() {
     let _detached = Detached(&data);
     fs::write(folder.path().join("up.toml"), "disk = [\"a\", \"b\", \"c:HDD\"]\nreplicas = 3\n").unwrap();
     let ready = up_in(folder.path(), &data, &["--config", "up.toml", "--detach"]).code(0);
-    ready.says(&["3 disks", "need 6", "--disk,"]);
     let ready = ready.text();
     let address = ready.split("http://").nth(1).unwrap().split('/').next().unwrap();
     let disks = eggs_tests::Ctl::new(address).ok("disk ls --json").json();

@@ -1,13 +1,10 @@
-//! The upgrade from 0.4.0. It has today's level, so all that it can do works while versions are mixed, and no switch follows.
+//! The upgrade from 0.4.0. All that it can do works while versions are mixed, and its clients work after the switch to level 5.
 
 use eggs_daemon::VERSION;
-use eggs_proto::limits::{LEVEL, LEVEL_NEEDS};
-use eggs_tests::{Ctl, runtime, until_level};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_tests::{Ctl, runtime, until_level, until_upgraded};
 
-use super::{Upgrade, create_closed, formats, from_0_3_0, with_release};
-
-const _: () =
-    assert!(LEVEL == LEVEL_NEEDS, "the test must wait for the switch, and see 0.4.0 refused after it");
+use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, from_0_3_0, with_release};
 
 /// Fills a new directory with what the load does not use. 0.4.0 has added versions and their locks.
 fn fill(ctl: &Ctl, directory: &str) {
@@ -45,12 +42,17 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         fill(&ctl, "/mixed");
         upgrade.install(1, None);
         upgrade.compare_replicas();
+        assert_eq!(formats(&upgrade.hosts), ["eggsfs 5"; 9], "until here every host can go back");
         upgrade.install(2, None);
+        upgrade.runtime.block_on(async { until_upgraded(&upgrade.hosts.client().await).await });
+        upgrade.goes_on();
+        fill(&ctl, "/fitted");
         fill(&old_ctl, "/after");
 
-        let hosts = upgrade.finish();
-        assert_eq!(formats(&hosts), ["eggsfs 5"; 9]);
-        for directory in ["/before", "/mixed", "/after"] {
+        let mut hosts = upgrade.finish();
+        assert_eq!(formats(&hosts), ["eggsfs 6"; 9]);
+        an_earlier_version_is_refused(&mut hosts, old);
+        for directory in ["/before", "/mixed", "/fitted", "/after"] {
             assert_filled(&ctl, directory);
             assert_filled(&old_ctl, directory);
         }

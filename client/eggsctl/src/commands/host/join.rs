@@ -19,7 +19,7 @@ use crate::tables::{self, close_advice};
 #[derive(Debug, Args)]
 struct Machine {
     /// The directory of a disk, best the mount point of a file system of its own, as in /disks/0 or /disks/0:HDD. Can be repeated, or
-    /// followed by several. The class is FLASH without one: files go there until a policy names another
+    /// followed by several. The class is FLASH without one
     #[arg(long, value_name = "PATH[:CLASS]", required = true, num_args = 1..)]
     disk: Vec<Disk>,
     /// The name or address at which other hosts and clients reach this one [default: its name if that leads here, else its address]
@@ -179,10 +179,7 @@ fn what_comes_next(joined: &Joined) -> String {
     let Joined { name, address, cluster, .. } = joined;
     let mut lines = vec![format!("{name} is a host of cluster {cluster}, at {address}")];
     lines.extend(joined.login.iter().map(|login| format!("you are logged in as {login} (admin)")));
-    let (hosts, needed) = (
-        count(joined.hosts_missing as u64, "more host", "more hosts"),
-        eggs_proto::policy::default_blocks().0,
-    );
+    let hosts = count(joined.hosts_missing as u64, "more host", "more hosts");
     if !joined.invitations.is_empty() {
         lines.push(
             "keep a copy of /var/lib/eggsfs/secret in a safe place: whoever has it may do everything"
@@ -195,11 +192,10 @@ fn what_comes_next(joined: &Joined) -> String {
         lines.push(format!(
             "next: the cluster waits for {hosts}. `eggsctl host invite` prints a line for one"
         ));
-    } else if joined.disks < needed {
-        lines.push(format!(
-            "next: large files need {needed} disks, and there are {}: `eggsctl disk add PATH`",
-            joined.disks
-        ));
+    } else if joined.disks < 2 {
+        lines.push(
+            "next: files need two drives to survive the loss of one: `eggsctl disk add PATH`".to_owned(),
+        );
     } else {
         lines.push(
             "next: `eggsctl status`, and `eggsctl user add NAME --role writer` for each person and program"

@@ -65,6 +65,9 @@ impl MayStop {
         };
         if obstacle.is_some() {
             context.out.fail();
+        } else if let Some(cost) = eggs_report::stopping::cost_of_stopping(&client.cluster_map().await?, host)
+        {
+            crate::stderr::warn(&cost);
         }
         if self.json.json {
             return context.out.json(&Verdict {

@@ -31,7 +31,8 @@ fn with_spans(map: pb::ClusterMapReply, exposed: u64) -> pb::ClusterMapReply {
         let shape = pb::Shape { data: 4, parity: 2, in_domains: in_domains.to_vec(), ..Default::default() };
         pb::ShapeCount { shape: Some(shape), spans, files: spans }
     };
-    let mut counts = pb::SpanCounts { shapes: vec![shape(&[2, 2, 2], 100)], needed: Vec::new() };
+    let mut counts =
+        pb::SpanCounts { shapes: vec![shape(&[2, 2, 2], 100)], needed: Vec::new(), root_policies: None };
     if exposed > 0 {
         counts.shapes.push(shape(&[3, 3], exposed));
         counts

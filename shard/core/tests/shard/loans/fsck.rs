@@ -6,7 +6,7 @@ use super::*;
 
 /// Each of the three files borrows from the one before it. The first is nameless, and borrows from another shard.
 fn sample() -> (Shard, [InodeId; 3]) {
-    let mut shard = Shard::raised();
+    let mut shard = Shard::at_level(eggs_proto::limits::LEVEL_NEEDS);
     let first = shard.borrow_far("a", far(1));
     let second = shard.compose(
         "b",

@@ -53,7 +53,8 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
     answer_with(&browser, "the disk is repaired", is_well);
     browser.post("/actions", forget).ok();
 
-    // Files need all six disks that are left.
+    // New files need all six disks that are left.
+    let _ = up.ctl().run(["policy", "set", "/", "span=64M:4+2"]).code(0);
     let disk = browser.get("/block-services").ok()["block_services"][0]["id"].clone();
     let drain = |seen: Value| {
         browser.post("/actions", json!({ "action": "drain_disk", "target": disk, "accepted_warning": seen }))

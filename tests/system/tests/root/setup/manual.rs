@@ -56,6 +56,7 @@ fn grow() {
 
     // After a power cut, the first host is back before the others.
     first.ok("eggsctl down");
+    assert_eq!(second.ok("eggsctl cat /f | cksum"), sum);
     second.ok("systemctl stop eggsfs.target");
     third.ok("systemctl stop eggsfs.target");
     first.refused("eggsctl up -d --listen 127.0.0.1:5000", "--listen 0.0.0.0:5000 --advertise eggs1:5000");

@@ -35,6 +35,7 @@ impl Requests {
                 tiers: this.tiers(),
                 quotas: Vec::new(),
                 versioning: None,
+                defaults: None,
             }),
         })
     }
@@ -78,8 +79,17 @@ impl Requests {
                         .many(|this| pb::NewBlock { crc: this.u32(), cell_crcs: this.many(Self::u32) }),
                     avoid: this.many(Self::u64),
                     spills: this.rng.random(),
+                    fitting: this.fitting(),
                 }),
             }),
+        })
+    }
+
+    fn fitting(&mut self) -> Option<pb::Fitting> {
+        self.some(|this| pb::Fitting {
+            fit: this.rng.random_range(-1..4),
+            parity_min: this.u32(),
+            data_min: this.u32(),
         })
     }
 
@@ -185,7 +195,13 @@ impl Requests {
             _ if self.rng.random_bool(0.05) => self.version_op(),
             0 if self.rng.random_bool(0.3) => {
                 let (storage_class, data) = (self.rng.random_range(0..5), self.rng.random_range(0..6));
-                let reserve = Some(pb::ReservedLayout { storage_class, data, parity: self.u32() });
+                let reserve = Some(pb::ReservedLayout {
+                    storage_class,
+                    data,
+                    parity: self.u32(),
+                    fitting: self.fitting(),
+                    is_small: false,
+                });
                 WriteOp::StartEden(pb::StartEden { directory, reserve, ..Default::default() })
             }
             0 => WriteOp::StartEden(pb::StartEden {
@@ -210,6 +226,7 @@ impl Requests {
                 cookie,
                 indexes: self.many(Self::u32),
                 avoid: self.many(Self::u64),
+                may_narrow: false,
             }),
             3 => WriteOp::LinkEden(pb::LinkEden {
                 file,
@@ -441,7 +458,7 @@ impl Requests {
             46 => WriteOp::SwapSpan(pb::SwapSpan {
                 file,
                 offset: self.u64(),
-                change: self.some(|this| match this.rng.random_range(0..4) {
+                change: self.some(|this| match this.rng.random_range(0..6) {
                     0 => pb::swap_span::Change::Add(pb::AddCopy {
                         eden: owner,
                         cookie,
@@ -453,6 +470,15 @@ impl Requests {
                         cookie,
                         certify: this.certify(),
                     }),
+                    3 => pb::swap_span::Change::Refit(pb::Refit {
+                        blocks: this.some(|this| pb::AddCopy {
+                            eden: owner,
+                            cookie,
+                            certify: this.certify(),
+                        }),
+                        first_block: this.u64(),
+                    }),
+                    4 => pb::swap_span::Change::SetFit(this.rng.random_range(-1..4)),
                     _ => pb::swap_span::Change::DropCopy(this.u64()),
                 }),
             }),

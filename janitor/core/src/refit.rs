@@ -1,0 +1,68 @@
+//! Decides which fitted spans are coded again, and how (JA-17). Moving a block is cheaper, so it goes first where it is enough.
+
+use std::collections::BTreeSet;
+
+use eggs_client_core::needs::redundancy::Claim;
+use eggs_proto::hardware::{Fitted, Hardware};
+use eggs_proto::{BlockId, BlockServiceId, credit, pb, policy, totals};
+
+use crate::disks::Disks;
+use crate::need::Need;
+use crate::spread::step;
+
+/// Whether the drives have a better layout for spans of this shape.
+pub fn is_due(shape: &pb::Shape, disks: &Disks) -> bool {
+    better_for(shape, shape.nominal_size(), 0, disks.hardware()).is_some()
+}
+
+/// Whether spans of this shape survive less than they could. They do not wait for repairs.
+pub fn is_urgent(shape: &pb::Shape, disks: &Disks) -> bool {
+    shape.is_exposed() || disks.hardware().is_weak(shape)
+}
+
+/// The better layout that a span should get now. `bad`: as for [`Need::of`].
+pub fn better(
+    span: &pb::Span,
+    disks: &Disks,
+    bad: &BTreeSet<(BlockServiceId, BlockId)>,
+    parity_min: u32,
+) -> Option<pb::SpanLayout> {
+    let shape = disks.shape(span)?;
+    let layout = better_for(&shape, span.size, parity_min, disks.hardware())?.layout;
+    let is_same = (layout.data, layout.parity) == (shape.data, shape.parity);
+    let can_move = is_same && step(span, disks, bad).is_some();
+    (!can_move && !Need::of(span, disks, bad).lost()).then_some(layout)
+}
+
+/// The layout for a span with a block for which a repair has found no place.
+pub fn narrower(span: &pb::Span, disks: &Disks, parity_min: u32) -> Option<pb::SpanLayout> {
+    disks.hardware().narrower(&disks.shape(span)?, span.size, parity_min).map(|fitted| fitted.layout)
+}
+
+/// Whether the claims on a span must be read before it gets this layout.
+pub fn lowers_parity(span: &pb::Span, layout: pb::SpanLayout) -> bool {
+    span.blocks.as_ref().is_some_and(|blocks| layout.parity < blocks.parity)
+}
+
+/// The parity that a span must keep, by the quotas of the places that need it. A lock asks for all that the drives allow.
+pub fn parity_min(span: &pb::Span, claims: &[Claim], disks: &Disks) -> u32 {
+    let Some(shape) = disks.shape(span) else { return 0 };
+    let asked = |claim: &Claim| match &claim.policies {
+        Some(policies) => credit::parity_min(totals::quotas(policies)),
+        None => disks.hardware().drives(shape.pool()).saturating_sub(1),
+    };
+    claims.iter().map(asked).max().unwrap_or(0).min(shape.parity)
+}
+
+/// The most that the places which need a span leave to the cluster.
+pub fn fit_max(claims: &[Claim]) -> pb::Fit {
+    let places = claims.iter().filter_map(|claim| claim.policies.as_ref());
+    places
+        .map(|policies| policy::fitting(policies).unwrap_or_default().fit())
+        .min()
+        .unwrap_or(pb::Fit::AnyClass)
+}
+
+fn better_for(shape: &pb::Shape, size: u32, parity_min: u32, hardware: &Hardware) -> Option<Fitted> {
+    hardware.stronger(shape, size, parity_min).or_else(|| hardware.wider(shape, size, parity_min))
+}

@@ -1,0 +1,179 @@
+//! Chooses the layout of a fitted span: its parity by the drives that are alive, and its width by those that have room (SH-32).
+
+use std::collections::BTreeMap;
+
+use super::{Disk, FLASH, HDD, Hardware, Pool, Protection};
+use crate::limits::{CELL_BYTES_MIN, DATA_BLOCKS_MAX};
+use crate::pb;
+use crate::policy::{DEFAULT_CELL_BYTES, DEFAULT_MIRROR_BYTES, DEFAULT_SPAN_BYTES};
+
+/// Stripes have this many data blocks if there are enough drives, or twice their parity if that is more.
+const DATA_BLOCKS: u32 = 4;
+
+/// A span that needs a layout.
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    pub size: u32,
+    /// With [`pb::Fit::AnyClass`] this is only preferred.
+    pub storage_class: u32,
+    pub fitting: pb::Fitting,
+    /// Disks that count as full.
+    pub avoid: &'a [u64],
+    /// So do those that are down to their reserve.
+    pub keeps_reserve: bool,
+    /// Slow drives are left out if that costs at most one block of the stripe, and does not make it a mirror.
+    pub spares_slow: bool,
+}
+
+impl Request<'_> {
+    pub fn new(size: u32, storage_class: u32, fitting: pb::Fitting) -> Request<'static> {
+        Request { size, storage_class, fitting, avoid: &[], keeps_reserve: false, spares_slow: false }
+    }
+
+    fn pool(&self) -> Pool {
+        Pool::of(self.fitting.fit(), self.storage_class)
+    }
+
+    fn is_small(&self) -> bool {
+        self.size <= DEFAULT_MIRROR_BYTES
+    }
+
+    /// With the padding of the usual cells, and two pages for what a disk stores beside the block.
+    fn block_bytes(&self, data: u32) -> u64 {
+        let bytes = self.size.div_ceil(data);
+        let padding = (bytes.div_ceil(DEFAULT_CELL_BYTES) + 2) * CELL_BYTES_MIN;
+        u64::from(bytes) + u64::from(padding)
+    }
+}
+
+/// A layout, and where its blocks may go. Each needs a drive of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fitted {
+    pub layout: pb::SpanLayout,
+    pub pool: Pool,
+    pub protection: Protection,
+    pub spares_slow: bool,
+}
+
+/// Why no layout fits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shortage {
+    /// Too few take blocks, whatever room they have.
+    Drives {
+        needed: u32,
+        alive: u32,
+    },
+    Room(Protection),
+}
+
+impl pb::SpanLayout {
+    pub fn blocks(self) -> u32 {
+        self.data.saturating_add(self.parity)
+    }
+}
+
+impl pb::Fitting {
+    pub fn new(fit: pb::Fit, parity_min: u32) -> pb::Fitting {
+        pb::Fitting { fit: fit.into(), parity_min, data_min: 0 }
+    }
+}
+
+/// Without parity, a stripe would only make a file depend on more drives.
+pub(crate) fn data_max(parity: u32) -> u32 {
+    if parity == 0 { 1 } else { parity.saturating_mul(2).clamp(DATA_BLOCKS, DATA_BLOCKS_MAX) }
+}
+
+impl Hardware {
+    /// The widest layout for which there is room.
+    pub fn fit(&self, request: &Request<'_>) -> Result<Fitted, Shortage> {
+        let protection = self.protection(request.pool(), request.fitting.parity_min);
+        let takes = |disk: &Disk, bytes: u64| {
+            let has_room = disk.available_bytes >= bytes && (disk.has_reserve() || !request.keeps_reserve);
+            disk.is_alive && has_room && !request.avoid.contains(&disk.id)
+        };
+        let Some(widest) = self.fit_on(request, protection, &takes) else {
+            let alive = self.places(request.pool(), usize::MAX, &|disk| disk.is_alive) as u32;
+            let needed = protection.parity.saturating_add(request.fitting.data_min.max(1));
+            return Err(if alive < needed {
+                Shortage::Drives { needed, alive }
+            } else {
+                Shortage::Room(protection)
+            });
+        };
+        if !request.spares_slow || !self.disks.iter().any(|disk| disk.is_slow) {
+            return Ok(widest);
+        }
+        let data_min = (widest.layout.data - 1).max(2).min(widest.layout.data);
+        let quick = self.fit_on(request, protection, &|disk, bytes| !disk.is_slow && takes(disk, bytes));
+        let quick = quick.filter(|quick| quick.layout.data >= data_min);
+        Ok(quick.map_or(widest, |quick| Fitted { spares_slow: true, ..quick }))
+    }
+
+    /// The layouts of spans while all drives are there and have room, for clients.
+    pub fn layouts(&self) -> pb::Layouts {
+        let mut disks = BTreeMap::<u32, u32>::new();
+        self.disks.iter().for_each(|disk| *disks.entry(disk.storage_class).or_default() += 1);
+        let of_class = |(&class, &disks): (&u32, &u32)| pb::UsualLayouts {
+            disks,
+            ..self.usual(pb::Fit::InClass, class, class)
+        };
+        let either = |first, second| if disks.contains_key(&first) { first } else { second };
+        let (small, large) = match self.default_pool() {
+            Pool::Class(class) => (class, class),
+            Pool::Mixed => (either(FLASH, HDD), either(HDD, FLASH)),
+        };
+        pb::Layouts {
+            losses: self.losses,
+            any_class: Some(self.usual(pb::Fit::AnyClass, small, large)),
+            classes: disks.iter().map(of_class).collect(),
+        }
+    }
+
+    fn usual(&self, fit: pb::Fit, small_class: u32, large_class: u32) -> pb::UsualLayouts {
+        let layout = |size, class| {
+            let request = Request::new(size, class, pb::Fitting::new(fit, 0));
+            self.fit_on(&request, self.goal(request.pool()), &|_, _| true).map(|fitted| fitted.layout)
+        };
+        pb::UsualLayouts {
+            small: layout(DEFAULT_MIRROR_BYTES, small_class),
+            large: layout(DEFAULT_SPAN_BYTES, large_class),
+            disks: 0,
+        }
+    }
+
+    /// `takes`: whether a disk takes a block of so many bytes.
+    fn fit_on(
+        &self,
+        request: &Request<'_>,
+        protection: Protection,
+        takes: &dyn Fn(&Disk, u64) -> bool,
+    ) -> Option<Fitted> {
+        let parity = protection.parity;
+        let in_pool = |pool: Pool, storage_class: u32| {
+            let has_places = |&data: &u32| {
+                let bytes = request.block_bytes(data);
+                let places = self.places(pool, protection.per_domain(), &|disk| takes(disk, bytes));
+                places >= data as usize + parity as usize
+            };
+            let most = if request.is_small() { 1 } else { self.data_max(pool, parity) };
+            let data = (request.fitting.data_min.max(1)..=most).rev().find(has_places)?;
+            let layout = pb::SpanLayout { storage_class, data, parity };
+            Some(Fitted { layout, pool, protection, spares_slow: false })
+        };
+        let anywhere = in_pool(request.pool(), request.storage_class)?;
+        if request.pool() != Pool::Mixed || self.mixes_classes && !request.is_small() {
+            return Some(anywhere);
+        }
+        let classes = if request.storage_class == FLASH { [FLASH, HDD] } else { [HDD, FLASH] };
+        let mut apart = classes.into_iter().filter_map(|class| in_pool(Pool::Class(class), class));
+        // A class is not worth a mirror in the place of a stripe.
+        Some(apart.find(|apart| apart.layout.data >= anywhere.layout.data.min(2)).unwrap_or(anywhere))
+    }
+
+    /// A span that is written while a domain is away must be narrow enough to be spread when that is back.
+    pub(super) fn data_max(&self, pool: Pool, parity: u32) -> u32 {
+        let whole = Protection { parity, ..self.goal(pool) };
+        let places = self.places(pool, whole.per_domain(), &|_| true) as u32;
+        places.saturating_sub(parity).clamp(1, data_max(parity))
+    }
+}

@@ -1,0 +1,72 @@
+//! Asks the model of the hardware how a fitted span is stored now, and turns its answer into what placement needs (SH-32).
+
+use eggs_proto::hardware::{Fitted, Pool, Protection, Request, SLOW_SHARE, Shortage};
+use eggs_proto::limits::{CLASS_CLOUD, PARITY_BLOCKS_MAX};
+use eggs_proto::policy::DEFAULT_SPAN_BYTES;
+use eggs_proto::text::count;
+use eggs_proto::{ServiceError, ShardError, pb};
+
+use crate::cluster::Cluster;
+use crate::placement::{self, Wanted};
+
+/// The request for a span with this CRC. The CRC stands in for chance, so that a span that is sent again gets the same answer.
+pub(crate) fn request(
+    size: u32,
+    crc: u32,
+    storage_class: u32,
+    fitting: pb::Fitting,
+) -> Result<Request<'static>, pb::Error> {
+    let is_valid = fitting.fit() != pb::Fit::Exact && fitting.parity_min <= PARITY_BLOCKS_MAX;
+    if !is_valid || storage_class == u32::from(CLASS_CLOUD) {
+        return Err(ShardError::BadSpan.with("the limits of a fitted span"));
+    }
+    Ok(Request { spares_slow: !crc.is_multiple_of(SLOW_SHARE), ..Request::new(size, storage_class, fitting) })
+}
+
+pub(crate) fn fit(cluster: &Cluster, request: &Request<'_>) -> Result<Fitted, pb::Error> {
+    let why = match cluster.hardware.fit(request) {
+        Ok(fitted) => return Ok(fitted),
+        Err(Shortage::Drives { needed, alive }) => {
+            let drives = count(needed.into(), "drive that takes", "drives that take");
+            format!("its redundancy needs {drives} blocks, and the cluster has {alive}")
+        }
+        Err(Shortage::Room(Protection { parity, survives_domain })) => {
+            let drives = count(u64::from(parity) + 1, "drive", "drives");
+            let hosts = if survives_domain { " that do not fail together" } else { "" };
+            let longest = Request { size: DEFAULT_SPAN_BYTES, avoid: &[], ..*request };
+            match cluster.hardware.fit(&longest) {
+                Ok(_) => format!("it needs {drives}{hosts}, and too many have failed to write it"),
+                Err(_) => placement::full(&format!("a file needs room on {drives}{hosts}")),
+            }
+        }
+    };
+    Err(ShardError::NoBlockServices.with(why))
+}
+
+impl<'a> Wanted<'a> {
+    /// For all blocks of a new span.
+    pub fn fitted(&self, fitted: &Fitted) -> Wanted<'a> {
+        let &Fitted { pool, protection, spares_slow, .. } = fitted;
+        Wanted { pool, per_domain: protection.per_domain(), is_fitted: true, spares_slow, ..*self }
+    }
+
+    /// For some blocks of a span that has others. They leave its class only if that has no place for them.
+    pub fn beside(&self, cluster: &Cluster, storage_class: u32, blocks: &pb::Blocks) -> Wanted<'a> {
+        if blocks.fit() == pb::Fit::Exact {
+            return Wanted { ..*self };
+        }
+        let pool = Pool::of(blocks.fit(), storage_class);
+        let survives_domain =
+            blocks.parity > 0 && cluster.hardware.protection(pool, blocks.parity).survives_domain;
+        // A move to chosen disks has its own limit. It may be one of several steps.
+        let per_domain = match self.only {
+            [] => Protection { parity: blocks.parity, survives_domain }.per_domain(),
+            _ => self.per_domain,
+        };
+        let in_class = Wanted { per_domain, is_fitted: true, ..*self };
+        match placement::choose(cluster, &in_class, &mut || 0) {
+            Some(_) => in_class,
+            None => Wanted { pool, ..in_class },
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Once the janitor has finished, every span that was written as fitted survives the losses that people have chosen, and a failure
+//! domain (SH-32, JA-17). This counts by itself, and does not ask the model.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use eggs_proto::{flags, pb};
+
+use super::safety::spans_on_disks;
+use crate::release::Release;
+use crate::violation::{Check, Violation};
+use crate::world::World;
+
+pub(crate) fn check(world: &World) -> Result<(), Violation> {
+    let map = world.map().ok_or_else(|| Check::Fitted.violated("there is no map"))?;
+    let disks = map.block_services.iter().filter(|disk| flags::writable(disk.flags));
+    let domains = BTreeMap::from_iter(disks.map(|disk| (disk.id, &disk.failure_domain)));
+    let losses = map.layouts.as_ref().and_then(|layouts| layouts.losses).unwrap_or(2);
+    let has_three_domains = BTreeSet::from_iter(domains.values()).len() >= 3;
+    for (file, span) in spans_on_disks(world, |_| true)? {
+        if span.fit() == pb::Fit::Exact && world.cluster.founder != Release::Today {
+            continue;
+        }
+        let holders = Vec::from_iter(span.blocks.iter().map(|block| domains.get(&block.block_service)));
+        let is_fatal =
+            |domain| holders.iter().filter(|&holder| holder == domain).count() > span.parity as usize;
+        if span.parity < losses || has_three_domains && holders.iter().any(is_fatal) {
+            let what =
+                format!("a span of {file} has parity {} on {holders:?}, for {losses} losses", span.parity);
+            return Err(Check::Fitted.violated(what));
+        }
+    }
+    Ok(())
+}
