@@ -120,6 +120,56 @@ tests:
             exp_annotations: { summary: "Less than a tenth of the HDD disks is available" }
   - interval: 1m
     input_series:
+      - { series: 'eggs_shuckle_findings{finding="full"}', values: 0x9 1x2 0x9 }
+      - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x22 }
+    alert_rule_test:
+      - { alertname: EggsFull, eval_time: 11m }
+      - alertname: EggsFull
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: "The cluster is full, or has too few disks for a large file: `eggsctl doctor` says which" }
+      - { alertname: EggsFull, eval_time: 13m }
+  - interval: 1m
+    input_series:
+      - { series: 'eggs_shuckle_findings{finding="nearly_full"}', values: 0x9 1x10 0x9 }
+      - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x30 }
+      - { series: 'eggs_shuckle_storable_bytes', values: 3221225472x40 }
+      - { series: 'eggs_shuckle_storable_bytes{eggsfs_cluster="roomy"}', values: 3221225472x40 }
+    alert_rule_test:
+      - { alertname: EggsLittleRoom, eval_time: 19m }
+      - alertname: EggsLittleRoom
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "Space is running out: 3GiB more can be stored" }
+      - { alertname: EggsLittleRoom, eval_time: 21m }
+  - interval: 1m
+    input_series:
+      - { series: 'eggs_shuckle_findings{finding="low_parity"}', values: 0x9 1x360 0x9 }
+      - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x380 }
+    alert_rule_test:
+      - { alertname: EggsLowParity, eval_time: 369m }
+      - alertname: EggsLowParity
+        eval_time: 370m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "Files have had too little redundancy for 6 hours: `eggsctl doctor` says why" }
+      - { alertname: EggsLowParity, eval_time: 371m }
+  - interval: 1m
+    input_series:
+      - { series: 'eggs_shuckle_findings{finding="slow_disk"}', values: 0x9 1x15 0x9 }
+      - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x35 }
+    alert_rule_test:
+      - { alertname: EggsDiskSlow, eval_time: 24m }
+      - alertname: EggsDiskSlow
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "A drive is much slower than the others: `eggsctl doctor` names it" }
+      - { alertname: EggsDiskSlow, eval_time: 26m }
+  - interval: 1m
+    input_series:
       - { series: 'eggs_consensus_clock_offset_seconds{instance="a",kind="shard"}', values: 0.4x9 -0.6x9 }
     alert_rule_test:
       - { alertname: EggsClockOff, eval_time: 14m }

@@ -1034,7 +1034,7 @@ components:
       type: object
       required: [error]
       properties:
-        error: {type: string, description: For people.}
+        error: {type: string, description: 'For people. With the code `quota`, it says whether a quota or the cluster is full.'}
         code: {type: string, enum: [invalid, length_required, login, forbidden, not_found, not_kept, exists, refused, quota, busy, unavailable]}
     Done:
       type: object
@@ -1064,6 +1064,15 @@ components:
         grant: {type: boolean, description: In some directory.}
         keys: {type: boolean, description: Own access keys.}
         share: {type: boolean, description: Share links.}
+    CanStore:
+      type: object
+      description: The room for large files by the policies of `/`. Sizes are as files are read, without redundancy.
+      required: [text, bytes, capacity_bytes, layout]
+      properties:
+        text: {type: string, description: 'For people, as in "1.2 TiB more, now as 4+2".'}
+        bytes: {type: integer}
+        capacity_bytes: {type: integer, description: The same if the disks were empty.}
+        layout: {type: [string, 'null'], description: That of the next large file. Null if none can be stored.}
     CanLose:
       type: object
       required: [text, hosts, disks, devices, metadata_devices, is_on_one_device, restore_age_ms, exposed]
@@ -1139,7 +1148,7 @@ components:
       required: [id, kind, severity, title, what, where, since, next, advice, command, action, progress]
       properties:
         id: {type: string, description: Stays the same while the problem lasts.}
-        kind: {type: string, description: 'As in `eggsctl doctor --json`.'}
+        kind: {type: string, description: 'As in `eggsctl doctor --json`, such as full, nearly_full, low_parity, layout_too_wide, too_few_drives or slow_disk.'}
         severity: {type: string, enum: [critical, warning, note]}
         title: {type: string, description: Short. It leaves the ids and directories of disks to `where`.}
         what: {type: string, description: As `eggsctl doctor` says it.}
@@ -1598,7 +1607,7 @@ components:
     Summary:
       type: object
       required: [version, cluster_id, created_at_ns, created_at_ms, uptime_ms, replicas, health, can_lose, access, registry, hosts, shard_counts, block_service_counts,
-        total, classes, failure_domains, crossdir]
+        total, can_store, classes, failure_domains, crossdir]
       properties:
         version: {type: string}
         cluster_id: {type: string}
@@ -1614,6 +1623,7 @@ components:
         shard_counts: {$ref: '#/components/schemas/ShardCounts'}
         block_service_counts: {$ref: '#/components/schemas/BlockServiceCounts'}
         total: {$ref: '#/components/schemas/Space'}
+        can_store: {oneOf: [{$ref: '#/components/schemas/CanStore'}, {type: 'null'}], description: Null if large files go to a bucket.}
         classes: {type: array, items: {$ref: '#/components/schemas/Class'}}
         failure_domains: {type: array, items: {$ref: '#/components/schemas/FailureDomain'}}
         crossdir: {$ref: '#/components/schemas/Crossdir'}
@@ -1941,7 +1951,7 @@ components:
     Cluster:
       type: object
       required: [version, cluster_id, created_at_ns, created_at_ms, uptime_ms, replicas, health, can_lose, access, registry, hosts, shard_counts, block_service_counts,
-        total, classes, failure_domains, crossdir, shards, groups, stores, block_services, janitor, mounts]
+        total, can_store, classes, failure_domains, crossdir, shards, groups, stores, block_services, janitor, mounts]
       properties:
         version: {type: string}
         cluster_id: {type: string}
@@ -1957,6 +1967,7 @@ components:
         shard_counts: {$ref: '#/components/schemas/ShardCounts'}
         block_service_counts: {$ref: '#/components/schemas/BlockServiceCounts'}
         total: {$ref: '#/components/schemas/Space'}
+        can_store: {oneOf: [{$ref: '#/components/schemas/CanStore'}, {type: 'null'}], description: Null if large files go to a bucket.}
         classes: {type: array, items: {$ref: '#/components/schemas/Class'}}
         failure_domains: {type: array, items: {$ref: '#/components/schemas/FailureDomain'}}
         crossdir: {$ref: '#/components/schemas/Crossdir'}

@@ -79,6 +79,29 @@ spec:
           for: 10m
           labels: { severity: warning }
           annotations: { summary: "Less than a tenth of the {{ $labels.class }} disks is available" }
+        - alert: EggsFull
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="full"}) > 0
+          for: 2m
+          labels: { severity: critical }
+          annotations: { summary: "The cluster is full, or has too few disks for a large file: `eggsctl doctor` says which" }
+        - alert: EggsLittleRoom
+          # Unequal drives may have much available space that no layout can use. `>= 0` drops NaN: large files go to a bucket.
+          expr: |
+            max by (eggsfs_cluster) (eggs_shuckle_storable_bytes) >= 0
+            and max by (eggsfs_cluster) (eggs_shuckle_findings{finding="nearly_full"}) > 0
+          for: 10m
+          labels: { severity: warning }
+          annotations: { summary: "Space is running out: {{ $value | humanize1024 }}B more can be stored" }
+        - alert: EggsLowParity
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="low_parity"}) > 0
+          for: 6h
+          labels: { severity: warning }
+          annotations: { summary: "Files have had too little redundancy for 6 hours: `eggsctl doctor` says why" }
+        - alert: EggsDiskSlow
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="slow_disk"}) > 0
+          for: 15m
+          labels: { severity: warning }
+          annotations: { summary: "A drive is much slower than the others: `eggsctl doctor` names it" }
         - alert: EggsClockOff
           expr: max by (eggsfs_cluster, instance) (abs(eggs_consensus_clock_offset_seconds)) > 0.5
           for: 5m

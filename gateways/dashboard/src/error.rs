@@ -23,6 +23,7 @@ pub(crate) enum Code {
     NotKept,
     Exists,
     Refused,
+    /// Also a full cluster, because released scripts expect this code for it. The message says which it is.
     Quota,
     Busy,
     Unavailable,

@@ -1,11 +1,14 @@
 //! Draining and removing hosts and disks. Each action says its effect first, which it finds by changing a
 //! copy of the map.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::routing::{get, post};
 use eggs_proto::access::Role;
+use eggs_proto::hardware::{Hardware, Pool};
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
-use eggs_proto::{BlockServiceId, flags};
+use eggs_proto::{BlockServiceId, flags, policy};
 use eggs_report::{LeftOnHost, disks, drain_host};
 use eggs_shuckle_core::away::{host, place};
 use eggs_shuckle_core::repairs::{Emptying, bytes, count, emptying};
@@ -100,7 +103,7 @@ async fn look(caller: &Caller, action: &Action) -> Result<(Effect, ClusterMapRep
     // Disks must be removable while the shard of the root is down.
     let policies = match is_root_served(&map) {
         true => caller.client.policies("/").await?.effective,
-        false => eggs_proto::policy::defaults(),
+        false => policy::of_root(&map),
     };
     Ok((effect(&map, &policies, action)?, map))
 }
@@ -128,6 +131,22 @@ fn effect(
         true => of_host(&mut after, target, *verb == Verb::DrainHost)?,
         false => of_disk(map, &after, disk(map, target)?, *verb),
     };
+    if matches!(verb, Verb::DrainDisk | Verb::RemoveDisk) {
+        let disk = disk(map, target)?;
+        if !has_room(&after, policies, disk) {
+            // The words have no size, because they must stay the same until the caller has accepted them.
+            effect.warn("The other disks have too little room for its blocks.");
+        }
+        if let Some(words) = eggs_report::stranded_files(&after, disk) {
+            effect.warn(&words);
+        }
+    }
+    match (*verb, lost_protection(map, &after, policies, *verb)) {
+        (Verb::DrainDisk | Verb::DrainHost, Some(words)) => effect.warn(&words),
+        // The disk is lost already, or its removal has a warning of its own.
+        (Verb::RemoveDisk, Some(words)) => effect.effects.push(words),
+        _ => {}
+    }
     let known = Vec::from_iter(shortages(policies, &map.block_services).iter().map(ToString::to_string));
     for shortage in shortages(policies, &after.block_services) {
         if set == 0 || known.contains(&shortage.to_string()) {
@@ -139,6 +158,54 @@ fn effect(
         }
     }
     Ok(effect)
+}
+
+fn writable(map: &ClusterMapReply, pool: Pool) -> impl Iterator<Item = &BlockServiceInfo> {
+    let disks = map.block_services.iter().filter(move |info| pool.has(info.storage_class));
+    disks.filter(|info| flags::writable(info.flags) && !info.read_only)
+}
+
+/// Whether the disks that may take the blocks of `disk` have as many bytes free.
+fn has_room(after: &ClusterMapReply, policies: &Policies, disk: &BlockServiceInfo) -> bool {
+    let class = disk.storage_class;
+    let pool = policy::fitting(policies).map_or(Pool::Class(class), |fitting| Pool::of(fitting.fit(), class));
+    writable(after, pool).map(|info| info.available_bytes).fold(0, u64::saturating_add) >= disk.used_bytes
+}
+
+/// A sentence if the fitted layouts of `/` survive less after the action.
+fn lost_protection(
+    map: &ClusterMapReply,
+    after: &ClusterMapReply,
+    policies: &Policies,
+    verb: Verb,
+) -> Option<String> {
+    let fitting = policy::fitting(policies)?;
+    let (_, usual) = policy::longest_span(policies)?;
+    let pool = Pool::of(fitting.fit(), usual.storage_class);
+    // The disks of a drained host keep their blocks, so only new files are affected.
+    let keeps_blocks = verb == Verb::DrainHost;
+    let [old, new] = [map, after].map(Hardware::of).map(|hardware| match keeps_blocks {
+        true => hardware.protection(pool, 0),
+        false => hardware.goal(pool),
+    });
+    let parity = new.parity.max(fitting.parity_min);
+    let drives = count(parity.into(), "drive", "drives");
+    let outcome = match (parity < old.parity, old.survives_domain && !new.survives_domain) {
+        (true, _) if parity == 0 => "have only one copy".to_owned(),
+        (true, true) => format!("survive the loss of only {drives}, and maybe not that of a failure domain"),
+        (true, false) => format!("survive the loss of only {drives}"),
+        (false, true) if has_shared_domain(after, pool) => {
+            "may not survive the loss of a failure domain".to_owned()
+        }
+        (false, _) => return None,
+    };
+    Some(format!("Afterwards, {} {outcome}.", if keeps_blocks { "new files" } else { "files" }))
+}
+
+/// Whether a failure domain has several drives. Otherwise the loss of a domain is only that of a drive.
+fn has_shared_domain(map: &ClusterMapReply, pool: Pool) -> bool {
+    let domains = BTreeSet::from_iter(writable(map, pool).map(|info| &info.failure_domain));
+    domains.len() < BTreeSet::from_iter(writable(map, pool).map(BlockServiceInfo::drive)).len()
 }
 
 impl Effect {
@@ -192,7 +259,7 @@ fn of_disk(map: &ClusterMapReply, after: &ClusterMapReply, disk: &BlockServiceIn
             format!("eggsctl disk drain {id}"),
             vec![
                 format!("The disk takes no new blocks, and janitors move its {used} to other disks."),
-                "Files stay as safe as they are. The disk can be taken out once it is empty.".to_owned(),
+                "Its blocks stay readable meanwhile. The disk can be taken out once it is empty.".to_owned(),
             ],
         ),
         Verb::RemoveDisk => (
@@ -220,14 +287,6 @@ fn of_disk(map: &ClusterMapReply, after: &ClusterMapReply, disk: &BlockServiceIn
     };
     if matches!(verb, Verb::DrainDisk | Verb::RemoveDisk) {
         effect.bytes_to_move = disk.used_bytes;
-        let others = after.block_services.iter().filter(|other| {
-            other.storage_class == disk.storage_class && flags::writable(other.flags) && !other.read_only
-        });
-        let room = others.fold(0, |sum: u64, other| sum.saturating_add(other.available_bytes));
-        if room < disk.used_bytes {
-            // The words have no size, because they must stay the same until the caller has accepted them.
-            effect.warn("The other disks have too little room for its blocks.");
-        }
     }
     if verb == Verb::RemoveDisk {
         if disks::check_removal(map, &[disk.id]).is_err() {
@@ -266,6 +325,7 @@ fn refusal(map: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> Option
 
 #[cfg(test)]
 mod tests {
+    use eggs_proto::pb;
     use eggs_proto::policy::defaults;
     use eggs_report_fixture::map;
 
@@ -290,6 +350,41 @@ mod tests {
             let refused = effect(&map, &defaults(), &Action { action, target: "nowhere".to_owned() });
             assert_eq!(refused.unwrap_err().code, Code::NotFound);
         }
+    }
+
+    /// The warning for draining one of `drives` equal drives that hold spans of the `stored` shape.
+    fn drain_warning(drives: u64, stored: Option<pb::Shape>) -> Option<String> {
+        let disk = |id| BlockServiceInfo {
+            id,
+            storage_class: 3,
+            failure_domain: format!("d{id}"),
+            capacity_bytes: 1 << 40,
+            available_bytes: 1 << 40,
+            blocks: 1,
+            ..Default::default()
+        };
+        let shapes = vec![pb::ShapeCount { shape: stored, spans: 1, files: 1 }];
+        let counts = Some(pb::SpanCounts { shapes, ..Default::default() });
+        let block_services = Vec::from_iter((1..=drives).map(disk));
+        let map = ClusterMapReply {
+            layouts: Some(Hardware::new(&block_services, None).layouts()),
+            spans: Some(pb::ClusterSpans { counts, ..Default::default() }),
+            block_services,
+            ..map()
+        };
+        let action = Action { action: Verb::DrainDisk, target: BlockServiceId(1).to_string() };
+        effect(&map, &policy::of_root(&map), &action).unwrap().warning
+    }
+
+    #[test]
+    fn a_drain_warns_if_fitted_files_lose_parity_or_exact_ones_cannot_move() {
+        assert_eq!(drain_warning(6, None), None);
+        assert_eq!(drain_warning(4, None).unwrap(), "Afterwards, files survive the loss of only 1 drive.");
+        assert_eq!(drain_warning(3, None), None);
+        assert_eq!(drain_warning(2, None).unwrap(), "Afterwards, files have only one copy.");
+        let exact = pb::Shape { data: 4, parity: 2, storage_class: 3, ..Default::default() };
+        assert_eq!(drain_warning(7, Some(exact.clone())), None);
+        assert!(drain_warning(6, Some(exact)).unwrap().contains("4+2 cannot leave"));
     }
 
     #[test]

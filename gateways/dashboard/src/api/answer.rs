@@ -85,7 +85,7 @@ async fn answer(State(state): State<Arc<Shared>>, who: Who) -> Result<Json<Value
     {
         last.root = Some(root);
     }
-    let policies = last.root.as_ref().map_or_else(policy::defaults, |root| root.policies.clone());
+    let policies = last.root.as_ref().map_or_else(|| policy::of_root(&map), |root| root.policies.clone());
     let found = match &trouble {
         Some(why) => vec![findings::without_registry(why)],
         None => doctor::detailed_findings(&map, &policies, std::slice::from_ref(&state.advertised)),
@@ -160,6 +160,11 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Ve
             Ok(Spare { disks: Some(0), .. }) => {
                 (Verdict::Attention, "some files have no redundancy".to_owned(), can_lose)
             }
+            Ok(_) if title(Kind::Full).is_some() => (
+                Verdict::Attention,
+                "large files cannot be stored".to_owned(),
+                format!("all files are readable, and {can_lose}"),
+            ),
             Ok(spare) => {
                 let (headline, detail) = all_readable(map, &safety, spare, can_lose);
                 (if has_problems { Verdict::Attention } else { Verdict::Safe }, headline.to_owned(), detail)

@@ -22,7 +22,7 @@ export function addUser(name, role) {
   return as(name);
 }
 
-/** Large enough for blocks with parity on six disks. */
+/** Large enough for blocks with parity. */
 export const megabyte = () => randomBytes(1_000_000);
 
 /** Runs the steps in their order. `faults` must be empty after each. */

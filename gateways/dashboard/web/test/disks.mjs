@@ -110,6 +110,7 @@ await run(browser, faults, {
     });
     await assertAccessible(page);
     await open(page, "#/space");
+    assert.match(await card("On the disks").innerText(), /Can store\s+[\d.,]+\s\w+\s+more, now as 4\+2/);
     // At least the reserve of each disk.
     assert.match(await card("On the disks").innerText(), / not available/);
     await open(page, "#/activity");

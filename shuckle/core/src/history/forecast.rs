@@ -3,7 +3,8 @@
 //! The growth is the slope of a least-squares line through the used bytes. It counts only if both halves of the time show it, so one
 //! large copy is not taken for a trend. All disks count as one pool, although one class of them may fill earlier.
 
-use eggs_proto::pb;
+use eggs_proto::hardware::{Hardware, Pool, Shortage};
+use eggs_proto::{flags, pb, policy};
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// Two weeks see what is written once a week, and two days see a new habit. The faster growth counts.
@@ -18,8 +19,28 @@ const FULL_IN_DAYS_MAX: f64 = 3650.0;
 /// Days before the last sample, as a negative number, and used bytes.
 type Point = (f64, f64);
 
-/// `samples` are in the order of time. `None` if they are too few.
-pub(super) fn forecast(samples: &[pb::Sample]) -> Option<pb::Forecast> {
+/// How far the used bytes can grow: what the policies of `/` can store, with its present redundancy, and the room of other classes.
+/// `None` if large files go to a bucket, or too few drives are alive for them.
+pub(super) fn usable_bytes(map: &pb::ClusterMapReply) -> Option<u64> {
+    let policies = policy::of_root(map);
+    let storable = Hardware::of(map).storable(&policies)?;
+    let (_, usual) = policy::longest_span(&policies)?;
+    let layout = match storable.layout {
+        Ok(layout) => layout,
+        Err(Shortage::Room(_)) => usual,
+        Err(Shortage::Drives { .. }) => return None,
+    };
+    let in_pool = storable.bytes.checked_div(layout.data.into())?.saturating_mul(layout.blocks().into());
+    let fit = policy::fitting(&policies).map_or(pb::Fit::Exact, |fitting| fitting.fit());
+    let pool = Pool::of(fit, usual.storage_class);
+    let disks =
+        map.block_services.iter().filter(|info| flags::writable(info.flags) && !flags::is_bucket(info.flags));
+    let others = disks.filter(|info| !info.read_only && !pool.has(info.storage_class));
+    Some(others.map(|info| info.available_bytes).fold(in_pool, u64::saturating_add))
+}
+
+/// `samples` are in the order of time. `None` if they are too few. Available space beyond `usable_bytes` does not count.
+pub(super) fn forecast(samples: &[pb::Sample], usable_bytes: Option<u64>) -> Option<pb::Forecast> {
     let usages = || samples.iter().filter_map(|sample| Some((sample.start, sample.usage?)));
     let (end, last) = usages().next_back()?;
     let point = |(start, usage): (u64, pb::Usage)| {
@@ -31,7 +52,7 @@ pub(super) fn forecast(samples: &[pb::Sample]) -> Option<pb::Forecast> {
     // Of equal ones, the longer window.
     let (per_day, days) = windows.reduce(|best, other| if other.0 > best.0 { other } else { best })?;
     let steady = pb::Forecast { based_on_seconds: (days * DAY_SECONDS) as u64, ..Default::default() };
-    let full_in_days = last.available_bytes as f64 / per_day;
+    let full_in_days = last.available_bytes.min(usable_bytes.unwrap_or(u64::MAX)) as f64 / per_day;
     if per_day < 1.0 || full_in_days > FULL_IN_DAYS_MAX {
         return Some(steady);
     }
@@ -62,14 +83,14 @@ mod tests {
 
     const GB: u64 = 1_000_000_000;
 
-    /// The days until 984 GB are used up, from hourly samples of GB. `None` within: steady.
+    /// The days until 984 usable GB are used up, from hourly samples of GB. `None` within: steady.
     fn days_left(hours: impl Iterator<Item = u64>, used: fn(u64) -> u64) -> Option<Option<u64>> {
         let sample = |hour: u64| {
             let usage =
-                pb::Usage { used_bytes: used(hour) * GB, available_bytes: 984 * GB, ..Default::default() };
+                pb::Usage { used_bytes: used(hour) * GB, available_bytes: 2000 * GB, ..Default::default() };
             pb::Sample { start: hour * 3600 * GB, usage: Some(usage), ..Default::default() }
         };
-        let found = forecast(&hours.map(sample).collect::<Vec<_>>())?;
+        let found = forecast(&hours.map(sample).collect::<Vec<_>>(), Some(984 * GB))?;
         Some((found.bytes_per_day > 0).then(|| (found.full_in_seconds as f64 / DAY_SECONDS).round() as u64))
     }
 
@@ -86,6 +107,22 @@ mod tests {
         );
         let weekly = days_left(0..744, |hour| hour / 168 * 168);
         assert!(matches!(weekly, Some(Some(30..60))), "{weekly:?}");
+    }
+
+    #[test]
+    fn room_that_no_stripe_can_use_does_not_count() {
+        let disk = |id: u64| pb::BlockServiceInfo {
+            id,
+            storage_class: eggs_proto::limits::CLASS_FLASH.into(),
+            available_bytes: if id == 1 { 100 * GB } else { GB },
+            ..Default::default()
+        };
+        let map = |disks: u64| pb::ClusterMapReply {
+            block_services: (1..=disks).map(disk).collect(),
+            ..Default::default()
+        };
+        assert_eq!(usable_bytes(&map(6)), Some(6 * GB));
+        assert_eq!(usable_bytes(&map(5)), None, "a map without layouts has an exact 4+2");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use eggs_proto::limits::{ACTIVITY_PERIOD, EPOCH, STALE_AFTER};
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{Message, Time, flags, pb};
 
-use super::forecast::forecast;
+use super::forecast::{forecast, usable_bytes};
 use crate::{Summary, schema, validate};
 
 /// Steps of equal length that end with the present one.
@@ -58,6 +58,8 @@ pub(crate) struct Recorder {
     /// What has come in since the last advance.
     traffic: pb::Traffic,
     usage: Option<pb::Usage>,
+    /// The part of the available space that layouts can use. Only the forecast needs it, so it is not stored.
+    usable_bytes: Option<u64>,
     /// The time of the last advance, on the even clock and in the cluster.
     advanced: Option<(Time, Time)>,
     hour: VecDeque<pb::Sample>,
@@ -101,6 +103,7 @@ impl Recorder {
     /// Takes in the space of the disks and buckets.
     pub(super) fn saw(&mut self, map: &pb::ClusterMapReply, summary: &Summary) {
         let buckets = map.block_services.iter().filter(|info| flags::is_bucket(info.flags));
+        self.usable_bytes = usable_bytes(map);
         self.usage = Some(pb::Usage {
             used_bytes: summary.total.used_bytes,
             capacity_bytes: summary.total.capacity_bytes,
@@ -153,7 +156,7 @@ impl Recorder {
         };
         let start = range.start(last);
         samples.retain(|sample| (start..=last).contains(&sample.start));
-        let forecast = op.month.then(|| forecast(&samples)).flatten();
+        let forecast = op.month.then(|| forecast(&samples, self.usable_bytes)).flatten();
         Ok(pb::Samples { start, step_seconds: range.step_seconds, steps: range.steps, samples, forecast })
     }
 

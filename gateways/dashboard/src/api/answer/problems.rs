@@ -147,7 +147,7 @@ fn action(finding: &Finding, disks: &[&BlockServiceInfo]) -> Option<Action> {
         _ if flags::is_bucket(disk.flags) => return None,
         Kind::DisksLost | Kind::DisksDown => Verb::RemoveDisk,
         _ if !flags::readable(disk.flags) => return None,
-        Kind::DiskErrors | Kind::DisksReadOnly => Verb::DrainDisk,
+        Kind::DiskErrors | Kind::DisksReadOnly | Kind::SlowDisk => Verb::DrainDisk,
         Kind::DrainingDisk | Kind::DrainedDisk => Verb::UndrainDisk,
         _ => return None,
     };

@@ -8,6 +8,7 @@ export type AccessKey = Schemas["AccessKey"];
 export type Action = Schemas["Action"];
 export type Answer = Schemas["Answer"];
 export type Backups = Schemas["Backups"];
+export type CanStore = Schemas["CanStore"];
 export type Change = Schemas["Change"];
 export type Cluster = Schemas["Cluster"];
 export type Disk = Schemas["Disk"];

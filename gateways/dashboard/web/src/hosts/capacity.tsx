@@ -1,8 +1,8 @@
-// The space of the disks, by storage class.
+// How much more the cluster can store, and the space of the disks by storage class.
 
-import type { Cluster, Disk } from "../api/types";
-import { Bar, Card, Empty, Legend } from "../ui/parts";
-import { bytes, count, counted } from "../words";
+import type { CanStore, Cluster, Disk } from "../api/types";
+import { Bar, Card, Empty, Figure, Legend } from "../ui/parts";
+import { bytes, count, counted, joined } from "../words";
 import { room, roomWords } from "./room";
 
 export function RoomBar({ disks }: { disks: Disk[] }) {
@@ -27,7 +27,7 @@ function Class({ name, alive, writable, disks }: { name: string; alive: number; 
   }
   const legend: [string, string][] = [
     [`used ${space.level}`, `${bytes(space.used)} used`],
-    ["free", `${bytes(space.free)} free`],
+    ["free", `${bytes(space.free)} unused`],
   ];
   if (space.closed > 0) legend.push(["closed", `${bytes(space.closed)} not available: ${space.why}`]);
   return (
@@ -42,9 +42,24 @@ function Class({ name, alive, writable, disks }: { name: string; alive: number; 
   );
 }
 
+/** The registry calls the cluster nearly full below one part in this many. */
+const NEARLY_FULL_PARTS = 10;
+
+export function Storable({ of }: { of: CanStore }) {
+  if (of.layout === null) return <Figure label="Can store" value="No large files" note={of.text} level="bad" />;
+  const isNearlyFull = of.bytes < of.capacity_bytes / NEARLY_FULL_PARTS;
+  const note = joined([`more, now as ${of.layout}`, isNearlyFull && "nearly full"]);
+  return <Figure label="Can store" value={bytes(of.bytes)} note={note} level={isNearlyFull ? "warn" : "plain"} />;
+}
+
 export function Capacity({ cluster }: { cluster: Cluster }) {
   return (
-    <Card title="On the disks" note="With parity and copies.">
+    <Card title="On the disks" note="The bars include parity and copies.">
+      {cluster.can_store && cluster.classes.length > 0 && (
+        <dl class="figures">
+          <Storable of={cluster.can_store} />
+        </dl>
+      )}
       {cluster.classes.map(({ storage_class, name, alive, writable }) => {
         const disks = cluster.block_services.filter((disk) => disk.storage_class === storage_class);
         return <Class key={storage_class} name={name} alive={alive} writable={writable} disks={disks} />;

@@ -1,6 +1,7 @@
 // The tab for those who operate or build EggsFS: shards, replicas, stores, the coordinator and the janitor.
 
 import type { Cluster } from "../api/types";
+import { Storable } from "../hosts/capacity";
 import { isOver, room, unusedWords } from "../hosts/room";
 import { Card, Facts, Figure } from "../ui/parts";
 import { Table } from "../ui/table";
@@ -51,7 +52,13 @@ function Glance({ cluster }: { cluster: Cluster }) {
         note={joined([lost && `${count(lost)} lost`, down && `${count(down)} down`, over && `${count(over)} removed`]) || "all of them"}
         level={lost ? "bad" : down ? "warn" : "plain"}
       />
-      <Figure label="Space used" value={bytes(space.used)} note={unusedWords(space)} level={space.level} />
+      {cluster.can_store && <Storable of={cluster.can_store} />}
+      <Figure
+        label="Space used"
+        value={bytes(space.used)}
+        note={cluster.can_store ? "with parity and copies" : unusedWords(space)}
+        level={cluster.can_store ? "plain" : space.level}
+      />
       <Figure
         label="Blocks stored"
         value={count(cluster.total.blocks)}
