@@ -3,6 +3,7 @@
 //! `cargo xtask soak` runs many more seeds. A failure prints the command that replays it.
 
 mod credit;
+mod hardware;
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -95,6 +96,16 @@ fn versions_of_keys_stay_and_the_newest_shows() {
     }
 }
 
+#[test]
+fn drives_are_lost_while_layouts_change() {
+    let options =
+        Options { workload: WorkloadKind::Drives, operations: 400, shards: 3, ..Options::default() };
+    let reports = run_seeds(&options, &[1, 2, 3, 4]);
+    let has_refitted =
+        |report: &Report| report.kinds.get("refit").is_some_and(|[acknowledged, ..]| *acknowledged > 0);
+    assert!(reports.iter().any(|report| has_refitted(report) && report.disks_lost > 0));
+}
+
 fn run_seeds(options: &Options, seeds: &[u64]) -> Vec<Report> {
     let Options { workload, operations, shards, .. } = options;
     let reports = Mutex::new(Vec::new());
@@ -166,7 +177,7 @@ fn planted_bugs_are_caught() {
     // So are these.
     let of_buckets = &[Bug::NamelessLenderLeftOut, Bug::RestripeWithinRound, Bug::ChangedFileIsNew];
     let stale_reads = &[Bug::WriteSkipsRecall, Bug::NewLeaderForgetsReaders, Bug::GrantInFlight];
-    let always = early.chain(of_buckets).chain(stale_reads);
+    let always = early.chain(of_buckets).chain(stale_reads).chain(&[Bug::RefitErasesNew]);
     let bugs = BTreeSet::from_iter(Bug::ALL.iter().step_by(stride).chain(always));
     on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}
