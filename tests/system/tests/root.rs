@@ -6,6 +6,7 @@ mod containers;
 mod copies;
 mod csi_node;
 mod cuts;
+mod drives;
 pub mod encrypted;
 mod full_disk;
 mod heavy_crash;
