@@ -171,8 +171,10 @@ impl WriteSpan {
 
     /// As [`WriteSpan::new`], also for a fitted span.
     pub fn answered(blocks: &pb::NewBlocks, reply: &pb::EdenReply) -> Result<WriteSpan, PlacementError> {
-        let span = WriteSpan::new(blocks, &reply.blocks)?;
-        Ok(WriteSpan { left_out: reply.layout.map(Instead::Layout).or(span.left_out), ..span })
+        let Some(layout) = reply.blocks.first().and_then(|first| first.instead) else {
+            return WriteSpan::new(blocks, &reply.blocks);
+        };
+        Ok(WriteSpan { left_out: Some(Instead::Layout(layout)), ..WriteSpan::new(blocks, &[])? })
     }
 
     /// What to try after [`WriteStep::Failed`], or after the shard has refused [`WriteStep::Replace`].
@@ -398,6 +400,7 @@ mod tests {
             size: 4096,
             crc: index,
             is_reserved: false,
+            instead: None,
         }
     }
 

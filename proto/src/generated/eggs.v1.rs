@@ -2990,7 +2990,7 @@ pub struct NewBlocks {
     /// The writer can use a bucket instead. If the disks have no room beside their reserve, the span is left out, and no blocks are answered.
     #[prost(bool, tag = "170")]
     pub spills: bool,
-    /// Level 5. If another layout fits the drives now, the span is left out, and `EdenReply.layout` names that. `avoid` is then only a wish,
+    /// Level 5. If another layout fits the drives now, the span is left out, and `PlacedBlock.instead` names that. `avoid` is then only a wish,
     /// unless the span comes `instead` of another one.
     #[prost(message, optional, tag = "600")]
     pub fitting: ::core::option::Option<Fitting>,
@@ -3039,9 +3039,6 @@ pub struct EdenReply {
     /// Blocks of the span share a failure domain, because there was no choice.
     #[prost(bool, tag = "5")]
     pub under_spread: bool,
-    /// A fitted span was left out, and should be sent again in this layout.
-    #[prost(message, optional, tag = "600")]
-    pub layout: ::core::option::Option<SpanLayout>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlacedBlock {
@@ -3062,6 +3059,10 @@ pub struct PlacedBlock {
     /// Of `StartEden.reserve`: the certificate allows any contents of up to `size` bytes.
     #[prost(bool, tag = "350")]
     pub is_reserved: bool,
+    /// This is the only entry, and has no other field: a fitted span was left out, and should be sent again in this layout. It is here
+    /// because released programs rely on the fields of EdenReply.
+    #[prost(message, optional, tag = "600")]
+    pub instead: ::core::option::Option<SpanLayout>,
 }
 /// Publishes the file under a name. The span in progress is certified in the same step.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10920,7 +10921,7 @@ pub struct ChosenOp {
     /// From level 4 on, of LinkEden: the least parity that the quotas allow.
     #[prost(uint32, tag = "431")]
     pub parity_min: u32,
-    /// Level 5: as in EdenReply.
+    /// Level 5: see `PlacedBlock.instead`.
     #[prost(message, optional, tag = "600")]
     pub layout: ::core::option::Option<SpanLayout>,
 }

@@ -38,14 +38,15 @@ impl Context<'_, '_> {
         &mut self,
         file: InodeId,
         row: &mut pb::EdenRow,
-        blocks: Vec<pb::PlacedBlock>,
+        mut blocks: Vec<pb::PlacedBlock>,
         choices: &pb::ChosenOp,
     ) -> Result<pb::write_result::Result, TableError> {
         row.deadline = self.time.saturating_add(EDEN_DEADLINE).0;
         self.put(schema::eden_key(file), row)?;
         let pb::EdenRow { cookie, deadline, .. } = *row;
         let pb::ChosenOp { under_spread, layout, .. } = *choices;
-        let reply = pb::EdenReply { file: file.0, cookie, deadline, blocks, under_spread, layout };
+        blocks.extend(layout.map(|layout| pb::PlacedBlock { instead: Some(layout), ..Default::default() }));
+        let reply = pb::EdenReply { file: file.0, cookie, deadline, blocks, under_spread };
         Ok(pb::write_result::Result::Eden(reply))
     }
 
@@ -194,6 +195,7 @@ pub(crate) fn placed_blocks(
             size,
             crc: block.crc,
             is_reserved: false,
+            instead: None,
         })
         .collect()
 }

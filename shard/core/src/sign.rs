@@ -20,7 +20,7 @@ pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) -> Result<(), pb::Err
                     true => sign_reserved(&mut eden.blocks, cluster),
                     false => sign_blocks(&mut eden.blocks, cluster),
                 }
-                if eden.blocks.iter().any(|block| block.certificate.is_empty()) {
+                if eden.blocks.iter().any(|block| block.certificate.is_empty() && block.instead.is_none()) {
                     return Err(ShardError::Busy.with("the keys of the block services are not known yet"));
                 }
             }

@@ -196,7 +196,7 @@ impl Rack {
             }
         };
         let mut eden = start(layout)?;
-        if let Some(named) = eden.layout {
+        if let Some(named) = eden.blocks[0].instead {
             eden = start(named).expect("places for the layout that the shard has named");
         }
         let certify = Some(pb::CertifySpan { offset: 0, proofs: proofs(&eden) });
