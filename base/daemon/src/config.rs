@@ -36,12 +36,10 @@ pub fn parse<A: CommandFactory + FromArgMatches>() -> A {
     match try_parse(std::env::args_os(), &|name| std::env::var_os(name)) {
         Ok(settings) => settings,
         Err(ConfigError::Display(text)) => {
-            use std::io::IsTerminal;
-            if std::io::stdout().is_terminal() {
-                print!("{}", text.ansi());
-            } else {
-                print!("{text}");
-            }
+            use std::io::{IsTerminal, Write};
+            let mut out = std::io::stdout();
+            // A reader such as `head` may have left.
+            let _ = if out.is_terminal() { write!(out, "{}", text.ansi()) } else { write!(out, "{text}") };
             std::process::exit(0)
         }
         Err(ConfigError::Invalid(line)) => {
