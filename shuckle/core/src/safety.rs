@@ -141,9 +141,10 @@ impl fmt::Display for Safety {
 }
 
 /// Whether the answer includes all spans that were certified until a time of the registry's clock, and the shards place new blocks
-/// by this map. With one host nothing depends on that.
+/// by this map. With one drive nothing depends on that.
 pub fn is_current(map: &pb::ClusterMapReply, since: Time) -> bool {
-    !has_choice(map) || map.spans.as_ref().is_none_or(|spans| spans.counted_at >= since.0)
+    let has_drives = map.block_services.windows(2).any(|pair| pair[0].drive() != pair[1].drive());
+    !(has_choice(map) || has_drives) || map.spans.as_ref().is_none_or(|spans| spans.counted_at >= since.0)
 }
 
 /// Files are exposed although the disks allow better. A cluster that cannot do better is healthy.
