@@ -8,6 +8,7 @@
 //! So this does not use the parallel walker of `eggs-trees`. That one has many directories half done and all their subdirectories
 //! waiting, which no cursor of bounded size describes.
 
+mod deleted;
 pub(crate) mod marked;
 pub(crate) mod version;
 
@@ -190,7 +191,10 @@ async fn page(
     let after = way.last().map(|position| position.after.clone()).unwrap_or_default();
     let options = ListOptions { after, page: PAGE, ..ListOptions::default() };
     let Some(entries) = directory.list(options).next_page().await?.filter(|page| !page.is_empty()) else {
-        way.pop();
+        if *pass == Pass::Pieces || deleted::let_follow(context, claims, directory, job).await?.is_continue()
+        {
+            way.pop();
+        }
         return Ok(());
     };
     for entry in entries {

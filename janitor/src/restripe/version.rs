@@ -1,9 +1,9 @@
 //! Rewrites one version, unless that would take redundancy from one of its needs (JA-14).
 
 use eggs_client::upkeep::{Need, Restripe, strongest};
-use eggs_client::{ClientError, Directory, Entry};
+use eggs_client::{ClientError, Directory, Entry, Span};
 use eggs_proto::limits::{SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
-use eggs_proto::{InodeId, policy};
+use eggs_proto::{InodeId, pb, policy};
 
 use crate::claims::RecentClaims;
 use crate::context::Context;
@@ -101,13 +101,23 @@ pub(super) async fn follow_fit(
     entry: &Entry,
 ) -> Result<(), ClientError> {
     let spans = context.upkeep.spans_of_other_fit(entry.target, directory).await?;
+    set_fits(context, claims, entry.target, Some((directory.inode(), entry)), &spans).await
+}
+
+pub(super) async fn set_fits(
+    context: &Context,
+    claims: &RecentClaims,
+    file: InodeId,
+    listed: Option<(InodeId, &Entry)>,
+    spans: &[(Span, pb::Fit)],
+) -> Result<(), ClientError> {
     if spans.is_empty() {
         return Ok(());
     }
-    let claims = claims.on(context, entry.target, Some((directory.inode(), entry))).await?;
+    let claims = claims.on(context, file, listed).await?;
     let fit_max = eggs_janitor_core::refit::fit_max(&claims);
     for (span, fit) in spans.iter().filter(|(_, fit)| *fit <= fit_max) {
-        context.upkeep.set_fit(entry.target, span, *fit).await?;
+        context.upkeep.set_fit(file, span, *fit).await?;
     }
     Ok(())
 }

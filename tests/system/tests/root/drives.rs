@@ -86,9 +86,7 @@ fn layout(ctl: &Ctl, path: &str) -> String {
 
 /// What a cluster says once it is healthy.
 fn can_lose(ctl: &Ctl, what: &str) -> u64 {
-    until("an answer", TOO_LONG, || {
-        ctl.run(["status", "--wait", "--json"]).code(0).json()["can_lose"][what].as_u64()
-    })
+    ctl.run(["status", "--wait", "--json"]).code(0).json()["can_lose"][what].as_u64().unwrap()
 }
 
 fn until_finding(ctl: &Ctl, kind: &str) {
@@ -128,9 +126,11 @@ fn old_files_follow_from_one_drive_to_four_and_back_to_three() {
     until_finding(&ctl, "low_parity");
     drop(away);
     files.until_all_are(&ctl, "mirror2");
-    ctl.ok("mkdir /exact /careful");
+    ctl.ok("mkdir /exact /exact/deleted /careful");
     ctl.ok("policy set /exact span=4K:inline,64K:mirror2,64M:mirror2");
     ctl.run_with(["put", "-", "/exact/f"], &bytes(LARGE_BYTES, 1)).ok();
+    ctl.run_with(["put", "-", "/exact/deleted/f"], &bytes(LARGE_BYTES, 2)).ok();
+    ctl.ok("rm -r /exact/deleted");
     up.kill();
 
     let (up, ctl) = start(&data, &[drives[2].flag("0"), drives[3].flag("0")]);

@@ -1,0 +1,55 @@
+//! A restripe rewrites no deleted version. Where no layout is set, it lets their spans follow the drives from now on.
+
+use std::ops::ControlFlow;
+
+use eggs_client::{ClientError, Directory};
+use eggs_proto::{InodeId, pb};
+
+use super::version::set_fits;
+use super::{PAGE, gone};
+use crate::claims::RecentClaims;
+use crate::context::Context;
+use crate::jobs;
+
+/// Does so for all that was deleted in a directory, and in its deleted subdirectories. Breaks if the job must stop.
+pub(super) async fn let_follow(
+    context: &Context,
+    claims: &RecentClaims,
+    directory: &Directory,
+    job: &pb::Job,
+) -> Result<ControlFlow<()>, ClientError> {
+    let mut way = vec![context.upkeep.dead_entries(directory.inode())];
+    while let Some(entries) = way.last_mut() {
+        if !jobs::goes_on(context, job) {
+            return Ok(ControlFlow::Break(()));
+        }
+        let Some(page) = unless_gone(entries.next_page(PAGE).await)? else {
+            way.pop();
+            continue;
+        };
+        for target in page.iter().filter(|entry| entry.owned).map(|entry| InodeId(entry.target)) {
+            if target.is_directory() {
+                way.push(context.upkeep.dead_entries(target));
+            } else if target.is_file() {
+                unless_gone(make_fitted(context, claims, directory, target).await)?;
+            }
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+async fn make_fitted(
+    context: &Context,
+    claims: &RecentClaims,
+    directory: &Directory,
+    file: InodeId,
+) -> Result<(), ClientError> {
+    let mut spans = context.upkeep.spans_of_other_fit(file, directory).await?;
+    spans.retain(|(_, fit)| *fit != pb::Fit::Exact);
+    set_fits(context, claims, file, None, &spans).await
+}
+
+/// The collector works beside this.
+fn unless_gone<T: Default>(result: Result<T, ClientError>) -> Result<T, ClientError> {
+    result.or_else(|error| if gone(&error) { Ok(T::default()) } else { Err(error) })
+}
