@@ -103,7 +103,7 @@ fn an_earlier_version_is_refused(hosts: &mut Hosts, old: &Path) {
     hosts.stop_host(0);
     hosts.install(0, Some(old));
     for part in REPLICATED {
-        hosts.run(0, part, &[]).refused(&["has format 5", "newer build"]);
+        hosts.run(0, part, &[]).refused(&["has format 6", "newer build"]);
     }
     hosts.install(0, None);
     hosts.launch_host(0);
