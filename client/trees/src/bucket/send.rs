@@ -196,7 +196,11 @@ impl Sender {
                     "it is left out: its path is too long for a key, or has a character that the bucket cannot store"
                 }
             };
-            self.skip(node, name, why)?;
+            match self.export {
+                // An export lists these in its state.
+                Some(_) => self.skip(node, name, why)?,
+                None => self.job.run.tolerate(Error::refused(node.path.join(name), why))?,
+            }
         }
         Ok(key)
     }
