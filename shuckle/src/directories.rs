@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use eggs_client::upkeep::DeletedNames;
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, ClientError, ClusterSecret};
 use eggs_daemon::Secret;
@@ -29,6 +30,7 @@ pub(crate) struct Directories {
     secret: Secret,
     client: OnceCell<Client>,
     remembered: Mutex<Remembered>,
+    pub deleted: DeletedNames,
 }
 
 /// No inode leaves or enters an area by a move (ADR 0055). So its areas stay as they are until another area is marked.
@@ -46,6 +48,7 @@ impl Directories {
             secret,
             client: OnceCell::new(),
             remembered: Mutex::default(),
+            deleted: DeletedNames::default(),
         }
     }
 

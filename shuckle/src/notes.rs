@@ -33,7 +33,7 @@ impl Registry {
         }
         let climb = async {
             let client = self.inner.directories.client().await.ok()?;
-            Upkeep::new(client).path_of(directory).await.ok()
+            Upkeep::new(client).path_by(directory, &self.inner.directories.deleted).await.ok()
         };
         tokio::time::timeout(PATH_TIMEOUT, climb).await.ok()?
     }

@@ -22,6 +22,7 @@ mod trial;
 
 use crate::Client;
 
+pub use self::paths::DeletedNames;
 pub use crate::names::breadth_first::walk_levels;
 pub use crate::settings::handover::Handover;
 pub use crate::totals::unpropagated::Unpropagated;
