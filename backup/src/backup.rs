@@ -94,7 +94,7 @@ async fn read(
     records: mpsc::Sender<pb::BackupRecord>,
     progress: &Progress,
 ) -> Result {
-    let place = ReadAhead::new(place, runs, progress);
+    let place = ReadAhead::new(place, runs, progress).await;
     for run in runs {
         let mut reader = RunReader::new(run);
         while let Some(record) = reader.next(&place).await? {

@@ -163,6 +163,8 @@ impl Run<'_> {
             restores: manifest.restores.saturating_add(1),
             now: instant_after([&manifest]),
             has_old_secret: false,
+            newer: None,
+            is_read_only: false,
         };
         let backup = Arc::new(self.unless_stopped(Backup::open(&files, manifest)).await?);
         let folder = WorkFolder::create(scratch_path(&self.drill.scratch, new.id))?;

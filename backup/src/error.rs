@@ -17,6 +17,8 @@ use eggs_proto::limits::{LEVEL, RESTORES_MAX};
 use eggs_proto::text::{size, utc_minute};
 use eggs_proto::{BlockServiceId, Time};
 
+use crate::restore::Line;
+
 pub(crate) type Result<T = (), E = Error> = std::result::Result<T, E>;
 
 /// One line each, for people.
@@ -39,7 +41,9 @@ pub enum Error {
     /// A disk or a bucket.
     #[error("{name}: {error}")]
     Given { name: String, error: OfflineError },
-    #[error("{0}: it is in use: stop the services that have it, and any other restore")]
+    #[error(
+        "{0}: it is in use: stop the services that have it, and any other restore. To try a restore beside them, add --read-only"
+    )]
     DiskInUse(String),
     #[error(
         "{}: it cannot be written, so it cannot be taken over: make it writable, give a copy of it on a good disk, or leave it out",
@@ -66,6 +70,12 @@ pub enum Error {
     NoneThatOld(Time),
     #[error("no backup can be used: {0}")]
     AllDamaged(String),
+    #[error("{}. Choose one with --line N; --read-only lets you look at each first", Line::summary(.0))]
+    SeveralLines(Vec<Line>),
+    #[error("there is no such line: {0} found")]
+    NoSuchLine(usize),
+    #[error("{}: a read-only restore needs an empty or new --data directory, outside the disks", .0.display())]
+    NotEmpty(PathBuf),
     #[error(
         "{disk} belongs to a later restore, which has a newer backup, of {}: that cluster may have erased what an older one names. \
          To use an older one all the same, move the newer manifests out of the folders `backup`",
@@ -89,7 +99,7 @@ pub enum Error {
     InUse(PathBuf),
     #[error(
         "{}: it has metadata that looks complete, and may be newer than any backup. Start the cluster, or see `eggsctl recover` if other \
-         hosts are lost. If a start finds a store damaged, move that store's folder elsewhere, and restore again",
+         hosts are lost. To restore all the same, as when a store is damaged, move the folder `shard` elsewhere",
         .0.display()
     )]
     HasStores(PathBuf),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use eggs_backup_core::files::Name;
 use eggs_backup_core::{Place, PlaceError};
 use eggs_proto::pb;
+use futures_util::future::OptionFuture;
 use futures_util::stream::{self, LocalBoxStream, StreamExt as _};
 use tokio::sync::Mutex;
 
@@ -19,15 +20,18 @@ pub(crate) struct ReadAhead<'a, P> {
 }
 
 impl<'a, P: Place> ReadAhead<'a, P> {
-    /// `progress` counts the bytes that have come.
-    pub fn new(place: &'a P, runs: &'a [pb::BackupRun], progress: &'a Progress) -> ReadAhead<'a, P> {
+    /// `progress` counts the bytes that have come. The last file is fetched first: a cluster that runs replaces it within seconds.
+    pub async fn new(place: &'a P, runs: &'a [pb::BackupRun], progress: &'a Progress) -> ReadAhead<'a, P> {
         let fetch = move |name: Name| async move {
             let name = name.to_string();
             let file = place.get(&name).await;
             progress.add(file.as_ref().map_or(0, |bytes| bytes.len() as u64));
             (name, file)
         };
-        let files = stream::iter(runs.iter().flat_map(Name::of_run)).map(fetch).buffered(FILES_IN_FLIGHT);
+        let last_name = runs.last().and_then(|run| Some(Name::of_part(run, run.files.checked_sub(1)?)));
+        let last = OptionFuture::from(last_name.map(fetch)).await;
+        let others = runs.iter().flat_map(Name::of_run).filter(move |name| Some(*name) != last_name);
+        let files = stream::iter(others).map(fetch).buffered(FILES_IN_FLIGHT).chain(stream::iter(last));
         ReadAhead { place, files: Mutex::new(files.boxed_local()) }
     }
 }

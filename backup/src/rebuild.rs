@@ -52,6 +52,9 @@ pub(crate) struct NewCluster {
     /// Its clocks begin here.
     pub now: Time,
     pub has_old_secret: bool,
+    /// These as in [`pb::BackupSettings`].
+    pub newer: Option<pb::NewerBackup>,
+    pub is_read_only: bool,
 }
 
 /// Where the work is done, and who follows it.
@@ -81,6 +84,7 @@ struct Replays<'a> {
     waiting: Mutex<Vec<Spool>>,
     budget: Budget,
     row_bytes: AtomicU64,
+    skipped_blocks: Mutex<Vec<pb::BlockIdRange>>,
 }
 
 pub(crate) fn new_cluster_id() -> Result<ClusterId> {
@@ -114,18 +118,6 @@ fn write_stores(backup: &Backup, mut spools: Vec<Spool>, new: NewCluster, work: 
     let stores =
         [begin(StoreKind::StoreShuckle)?, begin(StoreKind::StoreShard)?, begin(StoreKind::StoreCrossdir)?];
     let [registry, shards, crossdir] = &stores;
-    let restored = Restored {
-        cluster: new.id,
-        restores: new.restores,
-        restores_of_backup: backup.manifest.restores,
-        cut: backup.cut(),
-        now: new.now,
-        stores: stores.iter().map(|store| (store.directory.store(), store.kind)).collect(),
-        host: HOST.to_owned(),
-        has_old_secret: new.has_old_secret,
-    };
-    registry.files.add(GroupId::SHUCKLE, &restored::rows(&backup.registry, &restored)?)?;
-
     work.progress.begin(Stage::Replaying, spools.iter().map(|spool| spool.bytes).sum());
     spools.sort_by_key(|spool| spool.bytes);
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
@@ -139,8 +131,24 @@ fn write_stores(backup: &Backup, mut spools: Vec<Spool>, new: NewCluster, work: 
         waiting: Mutex::new(spools),
         budget: Budget::new(ROWS_BYTES_MAX, threads),
         row_bytes: AtomicU64::new(0),
+        skipped_blocks: Mutex::default(),
     };
     replays.run(threads)?;
+    let restored = Restored {
+        cluster: new.id,
+        restores: new.restores,
+        restores_of_backup: backup.manifest.restores,
+        cut: backup.cut(),
+        now: new.now,
+        stores: stores.iter().map(|store| (store.directory.store(), store.kind)).collect(),
+        host: HOST.to_owned(),
+        has_old_secret: new.has_old_secret,
+        newer: new.newer,
+        is_read_only: new.is_read_only,
+        skipped_blocks: replays.skipped_blocks.into_inner(),
+    };
+    registry.files.add(GroupId::SHUCKLE, &restored::rows(&backup.registry, &restored)?)?;
+
     let row_bytes = replays.row_bytes.into_inner();
     stores.into_iter().try_for_each(|store| store.files.finish())?;
     work.folder.check_room(row_bytes.saturating_mul(STATE_FACTOR).saturating_add(SPARE_BYTES))
@@ -208,7 +216,11 @@ impl Replays<'_> {
         if let Some(shard) = group.shard() {
             (self.work.inspect)(shard, &replayed.state)?;
         }
-        replayed.skip_numbers(self.new.restores - self.restores_of_backup, self.new.now)?;
+        let restores = self.new.restores - self.restores_of_backup;
+        replayed.skip_numbers(restores, self.new.now)?;
+        if let Some(shard) = group.shard() {
+            self.skipped_blocks.lock().push(eggs_shard::skipped_blocks(shard, &replayed.state, restores)?);
+        }
         let added = store.files.add(group, &replayed.state)?;
         if added.hash != replayed.hash {
             return Err(Error::damaged(format_args!("the rows of {group} do not have their hash")));

@@ -8,10 +8,13 @@
 //!
 //! [`Prepared::commit`] then takes over the disks and buckets (BK-5), moves the stores to their places, and writes `FORMAT` last. A restore
 //! that was killed is run again from its beginning. It then counts one more restore, so it can take over what the killed one has taken.
+//!
+//! A read-only restore locks no disk and takes over nothing, so the old cluster may go on running (BK-9).
 
 mod data;
 mod found;
 mod given;
+mod lines;
 mod living;
 mod plan;
 mod unreadable;
@@ -30,6 +33,7 @@ use futures_util::future::{LocalBoxFuture, try_join_all};
 use self::data::{Data, OldSecret};
 use self::found::Found;
 use self::given::Given;
+pub use self::lines::Line;
 use self::living::OldHosts;
 pub use self::plan::{GivenDisk, Note, Plan};
 use self::unreadable::Census;
@@ -52,6 +56,10 @@ pub struct Restore {
     pub at: Option<Time>,
     /// The old cluster's secret, unless the data directory has it.
     pub secret_file: Option<PathBuf>,
+    /// The number of a [`Line`], if there are several.
+    pub line: Option<usize>,
+    /// The new cluster only reads, and the disks and buckets stay with the old one.
+    pub is_read_only: bool,
 }
 
 /// A restore that has changed nothing yet. Dropping it removes its work.
@@ -68,6 +76,7 @@ pub struct Prepared {
 
 /// What the tries of all backups share.
 struct Tries<'a> {
+    asked: &'a Restore,
     data: &'a Data,
     given: &'a [Given],
     found: &'a [Found<'a>],
@@ -94,10 +103,13 @@ impl Restore {
         Box::pin(async move {
             progress.begin(Stage::Searching, 0);
             let path = std::path::absolute(&self.data).map_err(about(&self.data))?;
+            if self.is_read_only {
+                data::check_unused(&path, &self.disks)?;
+            }
             let data = Data::open(&path, &self.disks)?;
             let secret = data.old_secret(self.secret_file.as_deref())?;
             let mut notes = Vec::new();
-            let given = given::open(&self.disks, &self.buckets, &mut notes).await?;
+            let given = given::open(self, &mut notes).await?;
             notes.extend(disks_not_given(&data, &given)?);
             notes.extend(other_secret(&data, secret.as_ref()));
             let first_of_backups = notes.len();
@@ -112,10 +124,19 @@ impl Restore {
                 restores: highest + 1,
                 now: instant_after(found.iter().map(|found| &found.manifest)),
                 has_old_secret: secret.is_some(),
+                newer: None,
+                is_read_only: self.is_read_only,
             };
-            let tries =
-                Tries { data: &data, given: &given, found: &found, secret: secret.as_ref(), new, progress };
-            let Some((chosen, rebuilt)) = tries.first_usable(self.at, &mut notes).await? else {
+            let tries = Tries {
+                asked: self,
+                data: &data,
+                given: &given,
+                found: &found,
+                secret: secret.as_ref(),
+                new,
+                progress,
+            };
+            let Some((chosen, rebuilt)) = tries.first_usable(&mut notes).await? else {
                 return Err(
                     Note::summary(&notes[first_of_backups..]).map_or(Error::NoBackup, Error::AllDamaged)
                 );
@@ -144,13 +165,20 @@ impl Prepared {
             self.data.check_stores()?;
             self.old_hosts.check_gone().await?;
             let owner = Owner { cluster: plan.cluster, restores: plan.restores };
-            let taking =
-                given.iter().map(|one| async move { one.take_over(owner).await.map(|()| progress.add(1)) });
+            let taking = given
+                .iter()
+                .filter(|_| !plan.is_read_only)
+                .map(|one| async move { one.take_over(owner).await.map(|()| progress.add(1)) });
             try_join_all(taking).await?;
             // Nothing is awaited from here on, so only a kill interrupts it.
             self.data.place(&self.folder, &plan.aside, self.secret.as_ref(), plan.contents.is_closed)?;
             let disks = Vec::from_iter(plan.disks.iter().map(|disk| disk.path.clone()));
-            let written = eggs_embedded::write_restored(self.data.path(), plan.cluster, &disks);
+            let write = if plan.is_read_only {
+                eggs_embedded::write_read_only
+            } else {
+                eggs_embedded::write_restored
+            };
+            let written = write(self.data.path(), plan.cluster, &disks);
             written.map_err(|error| Error::Layout(error.into()))
         })
     }
@@ -158,16 +186,23 @@ impl Prepared {
 
 impl<'a> Tries<'a> {
     /// Each backup that cannot be used gets a note.
-    async fn first_usable(
-        &self,
-        at: Option<Time>,
-        notes: &mut Vec<Note>,
-    ) -> Result<Option<(&'a Found<'a>, Rebuilt)>> {
-        let at = at.unwrap_or(Time::MAX);
+    async fn first_usable(&self, notes: &mut Vec<Note>) -> Result<Option<(&'a Found<'a>, Rebuilt)>> {
+        let at = self.asked.at.unwrap_or(Time::MAX);
         if let Some(oldest) = self.found.iter().map(Found::cut).min().filter(|&oldest| oldest > at) {
             return Err(Error::NoneThatOld(oldest));
         }
-        for found in self.found.iter().filter(|found| found.cut() <= at) {
+        let line =
+            lines::choose(self.found.iter().filter(|found| found.cut() <= at).collect(), self.asked.line)?;
+        // People who have chosen a line know that another one has changes of its own.
+        let is_chosen =
+            self.asked.line.is_some() && self.found.iter().any(|found| found.competes_with(self.found));
+        if !is_chosen {
+            self.data.check_replaceable(line.first().map(|found| &found.manifest))?;
+        }
+        for found in line {
+            if !is_chosen && !self.asked.is_read_only && found.lacks.is_none() {
+                found.check_later_restores(self.given, self.found)?;
+            }
             match Box::pin(self.try_one(found)).await {
                 Ok(rebuilt) => return Ok(Some((found, rebuilt))),
                 Err(error) if found.place.is_passed_over_after(&error) => {
@@ -184,7 +219,6 @@ impl<'a> Tries<'a> {
         if let Some(name) = found.lacks {
             return Err(Error::damaged(format_args!("{name} is missing")));
         }
-        found.check_later_restores(self.given, self.found)?;
         let backup = Arc::new(Backup::open(found.place, found.manifest.clone()).await?);
         let contents = backup.contents.clone();
         found.check_one_cluster(self.given, &contents)?;
@@ -202,7 +236,8 @@ impl<'a> Tries<'a> {
         // Dropping this future stops the threads.
         let stop = CancellationToken::new();
         let work = Work { folder: Arc::clone(&folder), inspect, progress: self.progress.clone(), stop };
-        rebuild(found.place, &backup, self.new, work).await?;
+        let new = NewCluster { newer: found.newer(self.found), ..self.new };
+        rebuild(found.place, &backup, new, work).await?;
         let unreadable = match census {
             Some(census) => blocking(move || census.count()).await?,
             None => Unreadable::default(),
@@ -215,7 +250,7 @@ impl<'a> Tries<'a> {
         let addresses = self.found.iter().flat_map(|found| &found.manifest.addresses);
         OldHosts {
             clusters: owners.chain([contents.cluster]).collect(),
-            addresses: addresses.cloned().collect(),
+            addresses: addresses.filter(|_| !self.asked.is_read_only).cloned().collect(),
             is_closed: contents.is_closed,
             secret: self.secret.map(|old| old.secret.clone()),
         }
@@ -224,12 +259,13 @@ impl<'a> Tries<'a> {
     fn plan(&self, chosen: &Found<'_>, rebuilt: &Rebuilt, mut notes: Vec<Note>) -> Plan {
         let is_missing = |disk: &&Disk| !disk.is_removed && self.given.iter().all(|one| one.id != disk.id);
         let taken = self.given.iter().find(|one| one.owner.restores > chosen.manifest.restores);
-        notes.extend(taken.map(|one| Note::TakenOver(one.name.clone())));
+        notes.extend(taken.filter(|_| !self.asked.is_read_only).map(|one| Note::TakenOver(one.name.clone())));
         let buckets = self.given.iter().filter(|one| one.as_disk().is_none());
         Plan {
             data: self.data.path().to_owned(),
             place: chosen.place.name.clone(),
             cut: chosen.cut(),
+            is_read_only: self.asked.is_read_only,
             is_promised: chosen.is_promised(self.given, self.found),
             complete_at: Some(Time(chosen.manifest.complete_at)).filter(|instant| !instant.is_unset()),
             contents: rebuilt.contents.clone(),

@@ -76,6 +76,7 @@ struct State {
     refused_until: Option<Instant>,
     /// Those of this cluster's registry.
     birthmarks: BTreeSet<u64>,
+    reigns: Vec<pb::Reign>,
     /// The object `identity` at the last look.
     seen: Option<BucketIdentity>,
     /// Why this cluster does not own it, and only reads.

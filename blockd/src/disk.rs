@@ -282,7 +282,7 @@ impl Disk {
         let error = |problem| OpenError { path: self.config.path.clone(), problem };
         // If it is not a disk, the opening says why.
         let mut claimed = None;
-        let found = owned_identity(&self.config.path);
+        let found = owned_identity(&self.config.path).filter(|_| !self.config.options.is_borrowed);
         let is_foreign = found.as_ref().is_some_and(|(_, owner)| owner.cluster != self.cluster);
         self.state.lock().is_foreign = is_foreign;
         if let Some((identity, owner)) = found {
@@ -427,8 +427,8 @@ impl Disk {
         }
         let current = self.state.lock().store.clone();
         match current {
-            Ok(store) => self.look_at(&store),
-            Err(_) => self.look_for(),
+            Ok(store) if !store.is_outdated() => self.look_at(&store),
+            _ => self.look_for(),
         }
         self.looked();
     }

@@ -15,6 +15,7 @@ mod bucket;
 pub mod disk;
 pub mod inspect;
 pub mod limits;
+mod listing;
 pub mod offline;
 mod opening;
 mod registration;

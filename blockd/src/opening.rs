@@ -103,7 +103,8 @@ pub(crate) fn open_all(
 ) -> Result<Opened, OpenError> {
     let paths = paths(disks.iter().map(|disk| disk.config()));
     let identities = identities(&paths);
-    if let Err(error) = refuse_foreign(&paths, &identities, cluster) {
+    let is_borrowing = disks.iter().any(|disk| disk.config().options.is_borrowed);
+    if !is_borrowing && let Err(error) = refuse_foreign(&paths, &identities, cluster) {
         // A cluster never gets a disk back that a restore has taken from it.
         let may_be_restored = identities.iter().flatten().any(|(identity, _)| identity.cluster != cluster);
         return if foreign == Foreign::Wait && may_be_restored { Ok(Opened::Later) } else { Err(error) };

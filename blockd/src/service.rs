@@ -358,18 +358,6 @@ impl Service {
         }
     }
 
-    /// A page of the objects in a bucket.
-    pub async fn list(&self, request: pb::ListObjectsRequest) -> pb::ListObjectsReply {
-        let listed = async {
-            self.check_request(request.header.as_ref())?;
-            let unknown = || Refusal::new(BlockError::UnknownBlockService, "no such bucket");
-            self.bucket(request.block_service).ok_or_else(unknown)?.list(request.page).await
-        };
-        let refused =
-            |refusal: Refusal| pb::ListObjectsReply { error: Some(refusal.into()), ..Default::default() };
-        pb::ListObjectsReply { header: Some(reply_header()), ..listed.await.unwrap_or_else(refused) }
-    }
-
     /// The disk with this id.
     pub(crate) fn disk(&self, service: u64) -> Result<Arc<Disk>, Refusal> {
         let id = BlockServiceId(service);

@@ -192,6 +192,36 @@ impl Client {
         self.shared.now()
     }
 
+    /// The time from which locks and other deadlines count. It is [`Client::now`], unless a wrong clock has once moved that ahead.
+    pub fn date(&self) -> Time {
+        self.date_of(self.now())
+    }
+
+    /// [`Client::date`], for a lock that is to last for a given time.
+    ///
+    /// # Errors
+    /// While the cluster doubts its clocks, since the lock could end much too early or late.
+    pub async fn sure_date(&self) -> Result<Time> {
+        use eggs_proto::doubt::{self, Doubt};
+        let mut doubts = doubt::all(&self.cluster_map().await?).into_iter();
+        match doubts.find(|doubt| matches!(doubt, Doubt::Leap(_) | Doubt::Lead(_))) {
+            Some(doubt) => Err(ClientError::Invalid(format!(
+                "no lock can be timed now, because {doubt}: see `eggsctl status`"
+            ))),
+            None => Ok(self.date()),
+        }
+    }
+
+    /// What a right clock showed at an instant of the cluster.
+    pub fn date_of(&self, instant: Time) -> Time {
+        self.shared.map().calendar.date(instant)
+    }
+
+    /// The instant of the cluster at which a right clock showed this date.
+    pub fn instant_at(&self, date: Time) -> Time {
+        self.shared.map().calendar.instant(date)
+    }
+
     /// The settings with which this client has connected.
     pub fn options(&self) -> &Options {
         &self.shared.options

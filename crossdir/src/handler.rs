@@ -120,6 +120,10 @@ impl Handler {
             }
             mut op => {
                 let Some((_, shards)) = joined else { return Err(CrossdirError::Busy.bare()) };
+                if shards.is_read_only() {
+                    let message = eggs_proto::backups::READ_ONLY.to_owned();
+                    return Err(pb::Error { message, ..CrossdirError::Unauthorized.bare() });
+                }
                 let shard = shards.place(&op, placing);
                 let room = shards.room(&op, shard, self.shell.consensus.is_almost_full());
                 let mut areas = areas_of(&op, caller, shards).await;

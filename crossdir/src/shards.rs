@@ -79,6 +79,10 @@ impl Shards {
         Room::of(op, shard, &self.known().full, is_full_here)
     }
 
+    pub(crate) fn is_read_only(&self) -> bool {
+        eggs_proto::backups::is_read_only(&self.map.get())
+    }
+
     /// The level that the cluster has switched to.
     pub(crate) fn level(&self) -> u32 {
         self.map.get().level

@@ -151,7 +151,7 @@ impl Settings {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text).map_err(|error| format!("{error}; as in 15min or 2h 30min"))
+    eggs_trees::times::parse_duration(text).map_err(|error| format!("{error}; as in 15min or 2h 30min"))
 }
 
 fn period(text: &str) -> Result<Duration, String> {

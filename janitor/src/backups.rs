@@ -4,20 +4,25 @@
 
 mod bucket;
 mod changes;
+mod clearing;
 mod contents;
 mod disk;
+mod leftovers;
 mod snapshot;
 mod source;
 mod state;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use eggs_backup_core::lines::Review;
 use eggs_backup_core::writer::{Plan, Sizes};
 use eggs_backup_core::{BackupError, Keep, Writer, choose, place};
 use eggs_client::upkeep::ServedPlace;
 use eggs_daemon::BoxFuture;
-use eggs_proto::{BlockServiceId, GroupId, ShardId, pb};
+use eggs_proto::pb::change_backups::Change;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{BlockServiceId, GroupId, ShardId, Time, pb};
 use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
@@ -41,7 +46,8 @@ pub(crate) async fn run(context: &Context) {
         tokio::select! {
             () = keep_disks(context) => {}
             () = bucket::run(context) => {}
-            () = clear_abandoned(context) => {}
+            () = clearing::run(context) => {}
+            () = Box::pin(leftovers::run(context)) => {}
             () = context.until(|map| !makes_backups(context, map)) => {}
         }
         context.backups.forget_all();
@@ -84,32 +90,6 @@ async fn keep_disks(context: &Context) {
     }
 }
 
-/// Removes the backups of disks that are no longer places, once all places have one. Does not end.
-async fn clear_abandoned(context: &Context) {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let Some(places) = context.backups.complete_disks() else { continue };
-        for id in choose::abandoned(&context.map.get(), &places) {
-            if let Err(error) = clear(context, id, &places).await {
-                tracing::debug!(disk = %id, %error, "an old backup is not removed yet");
-            }
-        }
-    }
-}
-
-async fn clear(
-    context: &Context,
-    id: BlockServiceId,
-    places: &BTreeSet<BlockServiceId>,
-) -> Result<(), BackupError> {
-    // A janitor that has taken over may have chosen this disk.
-    let map = context.registry.map(false).await.map_err(|error| BackupError::Source(error.to_string()))?;
-    if context.is_chosen(&map) && context.backups.complete_disks().as_ref() == Some(places) {
-        place::clear(&context.upkeep.backup_place(id)).await?;
-    }
-    Ok(())
-}
-
 /// Reads the newest backup of a place every day. After damage, its writer begins afresh. Does not end.
 async fn scrub(context: &Context, id: BlockServiceId) {
     let mut pause = FIRST_SCRUB;
@@ -140,7 +120,49 @@ async fn open(
 ) -> Result<Writer<ServedPlace>, BackupError> {
     let groups = ShardId::all().map(GroupId::from).chain([GroupId::CROSSDIR]).collect();
     let plan = Plan { cluster: context.registry.cluster(), place, groups, keep, sizes: Sizes::default() };
-    let mut writer = Writer::open(context.upkeep.backup_place(place), plan, context).await?;
-    writer.tidy(context.now(), context.backups.is_held()).await?;
+    let open = || Box::pin(Writer::open(context.upkeep.backup_place(place), plan.clone(), context));
+    let mut writer = match open().await {
+        Err(error) if note_if_ahead(context, place, &error).await => open().await?,
+        opened => opened?,
+    };
+    writer.tidy(context, context.backups.is_held()).await?;
     Ok(writer)
+}
+
+/// Puts the cluster in doubt if the error says that a backup has changes which it lacks. Returns whether the map shows that now.
+async fn note_if_ahead(context: &Context, place: BlockServiceId, error: &BackupError) -> bool {
+    let &BackupError::Ahead(cut) = error else { return false };
+    tracing::warn!(%place, %error, "a backup is kept for an admin");
+    let change = Some(Change::NoteNewer(pb::NewerBackup { block_service: place.0, cut: cut.0 }));
+    let is_noted = context.registry.call(Op::ChangeBackups(pb::ChangeBackups { change })).await.is_ok();
+    context.map.refresh();
+    let is_known = context.until(|map| Review::of(map).known_until >= cut);
+    is_noted && tokio::time::timeout(INTERVAL, is_known).await.is_ok()
+}
+
+/// A backup that people ask for continues none that is damaged, or that has failed its drill.
+async fn check_if_asked(
+    context: &Context,
+    id: BlockServiceId,
+    writer: &mut Writer<ServedPlace>,
+    map: &pb::ClusterMapReply,
+) -> Result<(), BackupError> {
+    let Some(settings) = &map.backup_settings else { return Ok(()) };
+    if writer.newest().is_none_or(|newest| newest.cut >= settings.asked_at) {
+        return Ok(());
+    }
+    if let Some(failed) =
+        settings.drill.as_ref().filter(|drill| drill.block_service == id.0 && !drill.problem.is_empty())
+    {
+        writer.distrust_before(Time(failed.ended_at), context);
+    }
+    let checked = async { scrub_newest(context, id).await.and(writer.check().await) };
+    match Box::pin(checked).await {
+        Err(BackupError::Damaged(why)) => {
+            tracing::warn!(place = %id, why, "a damaged backup is replaced");
+            writer.distrust_before(Time::MAX, context);
+            Ok(())
+        }
+        checked => checked.map(drop),
+    }
 }

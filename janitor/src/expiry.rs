@@ -16,15 +16,18 @@ use eggs_client::{Census, ClientError};
 use eggs_janitor_core::expiry::Expiry;
 use eggs_janitor_core::places::Places;
 use eggs_janitor_core::tiers::Pace;
+use eggs_proto::doubt::Destruction;
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::retention::ALL_TIME;
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use eggs_s3_core::key::UPLOADS;
+use futures_util::{StreamExt as _, stream};
 
 use crate::aging::{self, Found, Walk, Walked, is_gone};
 use crate::context::Context;
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
+const SHARDS_AT_ONCE: usize = 16;
 
 pub(crate) async fn run(context: &Context) {
     let mut known = Known::default();
@@ -47,9 +50,8 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
-/// `gc pause` stops expiry, too. A restored cluster begins with such a pause, so its owner can look at it first.
 fn may_delete(context: &Context, map: &pb::ClusterMapReply) -> bool {
-    context.is_chosen(map) && map.level >= LEVEL_NEEDS && !map.collection_paused
+    context.is_chosen(map) && map.level >= LEVEL_NEEDS && !Destruction::Collection.waits(map)
 }
 
 /// Whether a directory has `expire` of its own, or had it recently.
@@ -123,14 +125,19 @@ impl Known {
 
     /// Asks the shards that have logged something since they were last asked. Returns whether there were any.
     async fn find_tops(&mut self, context: &Context, map: &pb::ClusterMapReply) -> Result<bool, ClientError> {
-        let mut has_logged = false;
-        for group in &map.groups {
-            let Ok(shard) = ShardId::try_from(group.group) else { continue };
-            if self.shards.get(&shard).is_none_or(|(index, _)| *index != group.applied_index) {
-                let tops = aging::tops_of(context, shard, is_top).await?;
-                self.shards.insert(shard, (group.applied_index, tops));
-                has_logged = true;
-            }
+        let indexes = map
+            .groups
+            .iter()
+            .filter_map(|group| Some((ShardId::try_from(group.group).ok()?, group.applied_index)));
+        let logged =
+            indexes.filter(|(shard, index)| self.shards.get(shard).is_none_or(|(known, _)| known != index));
+        let ask =
+            |(shard, index)| async move { (shard, index, aging::tops_of(context, shard, is_top).await) };
+        let questions = Vec::from_iter(logged.map(ask));
+        let has_logged = !questions.is_empty();
+        let mut answers = stream::iter(questions).buffer_unordered(SHARDS_AT_ONCE);
+        while let Some((shard, index, tops)) = answers.next().await {
+            self.shards.insert(shard, (index, tops?));
         }
         Ok(has_logged)
     }

@@ -21,7 +21,8 @@ use eggs_janitor_core::exports::{
     Entries, WAIT_MAX, WATCHED_FOR, is_assigned, is_foreign, is_in_transition, watched_for,
 };
 use eggs_proto::backups;
-use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
+use eggs_proto::doubt::Destruction;
+use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
 use eggs_proto::pb::ExportOutcome;
 use eggs_proto::tiers::birthmarks;
 use eggs_proto::{InodeId, Time, pb};
@@ -96,7 +97,7 @@ impl Observer for Watcher {
     }
 
     fn has_stopped(&self) -> bool {
-        !is_own(&self.context, self.export)
+        !is_own(&self.context, self.export) || Destruction::Export.waits(&self.context.map.get())
     }
 }
 
@@ -149,8 +150,9 @@ fn is_own(context: &Context, id: u64) -> bool {
 async fn own_exports_after(context: &Context, pause: Duration) -> Vec<pb::Export> {
     sleep(pause).await;
     let map = context.map.get();
-    // After a restore, the bucket may have the only copy of newer files (RG-39).
-    if context.upkeep_share() == Share::NONE || map.level < LEVEL_TIERS || backups::awaits_review(&map) {
+    // After a restore or a start from older metadata, the bucket may have the only copy of newer files (RG-39).
+    let waits = Destruction::Export.waits(&map) || backups::are_unchecked(&map);
+    if context.upkeep_share() == Share::NONE || map.level < LEVEL_TIERS || waits {
         return Vec::new();
     }
     let mut exports = context.upkeep.exports().await.unwrap_or_default();
@@ -233,6 +235,7 @@ async fn report_failure(context: &Context, export: pb::Export, why: &Unfinished)
     let outcome = match why {
         Unfinished::NoDirectory if stores_outcomes(context) => ExportOutcome::NoDirectory,
         Unfinished::Foreign => ExportOutcome::Foreign,
+        Unfinished::Emptied { .. } if context.map.get().level >= LEVEL_DRIVES => ExportOutcome::Emptied,
         _ => ExportOutcome::Unspecified,
     };
     if (problem != export.problem || outcome != export.outcome()) && is_own(context, export.id) {

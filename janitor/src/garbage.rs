@@ -12,6 +12,7 @@ use eggs_client::ClientError;
 use eggs_daemon::registry::RegistryCallError;
 use eggs_janitor_core::garbage::{Referred, Return, last_file, returns, share};
 use eggs_janitor_core::{Disks, Presence, Share};
+use eggs_proto::doubt::Destruction;
 use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, backups, pb};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
@@ -93,7 +94,7 @@ impl Round {
         let round = Mutex::new(Round { next, ..Round::default() });
         collect_next(context, &round).await;
         let backed_up = std::mem::take(&mut round.lock().backed_up);
-        if !backed_up.is_empty() {
+        if !backed_up.is_empty() && !Destruction::Erasure.waits(&map) {
             match context.works() {
                 true => context.backups.catch_up().await,
                 false => ask_for_backups(context, &map, &backed_up).await,
@@ -164,9 +165,23 @@ async fn ask_for_backups(context: &Context, before: &pb::ClusterMapReply, shards
     }
 }
 
-/// Reacts to what the other janitors report about garbage. Does not end.
+/// Reacts to what the map says about garbage. Does not end.
 pub(crate) async fn follow_others(context: &Context) {
-    tokio::join!(follow_moves(context), follow_erasures(context), back_up_for_others(context));
+    tokio::join!(
+        follow_moves(context),
+        follow_erasures(context),
+        follow_doubts(context),
+        back_up_for_others(context)
+    );
+}
+
+/// Wakes [`run`] when a doubt begins or ends. After a restore, the first round makes the shards sure of their loans.
+async fn follow_doubts(context: &Context) {
+    let mut seen = 0;
+    loop {
+        seen = changed(context, seen, |map| Destruction::Erasure.waits(map).into()).await;
+        context.garbage.notify_one();
+    }
 }
 
 /// Waits until `count` differs from `seen`, and returns it.
@@ -228,6 +243,8 @@ async fn collect_next(context: &Context, round: &Mutex<Round>) {
     let promises = &context.backups.promises(map);
     let of_shard = |shard: ShardId| async move {
         let horizon = match context.is_chosen(map) {
+            // The shard lists nothing then, but still says whether it is sure of its loans.
+            _ if Destruction::Erasure.waits(map) => Some(pb::GarbageHorizon::default()),
             true => promises.as_ref().map(|promises| promises.horizon(shard.into(), now)),
             false => Some(horizon::published(backups::report(map), shard.into(), now)),
         };

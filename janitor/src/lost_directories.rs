@@ -1,4 +1,4 @@
-//! Looks for grants and access keys whose directories were removed, and names them in the heartbeat.
+//! Looks for grants and access keys whose directories were removed, and for stopped followers, and names them in the heartbeat.
 //!
 //! The registry has their rows, but only the shards know the directories. Exports and mounts notice such a loss themselves.
 
@@ -8,6 +8,7 @@ use std::time::Duration;
 use eggs_client::ClientError;
 use eggs_proto::limits::LEVEL_AREAS;
 use eggs_proto::{InodeId, pb};
+use eggs_trees::Trees;
 use tokio::time::sleep;
 
 use crate::context::Context;
@@ -34,7 +35,9 @@ async fn round(context: &Context) -> Result<pb::LostDirectories, ClientError> {
     let keys = context.client.access_keys(None).await?;
     let roots = keys.into_iter().map(|key| (key.root, key.root_path)).collect();
     let of_access_keys = removed(context, roots).await?;
-    Ok(pb::LostDirectories { of_grants, of_access_keys })
+    let stopped = Trees::new(&context.client).stopped_followers().await?;
+    let of_followers = pb::CountedPaths::of(stopped.into_iter().map(String::into_bytes));
+    Ok(pb::LostDirectories { of_grants, of_access_keys, of_followers })
 }
 
 /// The stored paths of those directories that were removed, each with the inode that `undelete` needs.

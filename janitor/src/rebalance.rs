@@ -28,8 +28,7 @@ pub(crate) async fn run(context: &Context) {
         let disks = context.disks();
         cursors.retain(|&id, _| disks.knows(id));
         // Repair comes first: it needs the disks, and changes how full they are.
-        let Some(plan) = plan(&disks).filter(|_| !context.is_repairing() && !context.are_backups_overdue())
-        else {
+        let Some(plan) = plan(&disks).filter(|_| !context.is_repairing() && context.may_tidy()) else {
             context.board.retain(Rebalance, |_| false);
             continue;
         };

@@ -21,7 +21,7 @@ pub(crate) async fn improve(
     let Some(span) = published_span(context, key).await? else { return Ok(None) };
     let disks = context.disks();
     let can_wait = disks.shape(&span).is_some_and(|shape| !refit::is_urgent(&shape, &disks));
-    if can_wait && context.are_backups_overdue() {
+    if can_wait && !context.may_tidy() {
         return Ok(None);
     }
     let Some(layout) = refit::better(&span, &disks, bad, 0) else { return Ok(None) };

@@ -36,7 +36,7 @@ pub(crate) async fn run(context: &Context) {
     loop {
         tokio::time::sleep(LOOK).await;
         context.until_it_works().await;
-        let (today, jobs) = (day(context.now()), jobs(&context.map.get()));
+        let (today, jobs) = (day(context.client.date()), jobs(&context.map.get()));
         if jobs != known {
             (done, known) = (None, jobs);
         }
@@ -81,7 +81,7 @@ async fn round(context: &Context) -> Result<RoundReport, ClientError> {
         loop {
             let page = context.upkeep.directories_of_shard(shard, after, false).await?;
             // After everything that the page tells of. The registry accepts three quarters of the grace; requests take time.
-            let (now, accepted) = (context.now(), Duration::from_nanos(context.grace_ns() / 2));
+            let (now, accepted) = (context.client.date(), Duration::from_nanos(context.grace_ns() / 2));
             let reach = (JUST_BEGUN + began.elapsed()).min(accepted);
             for place in &page.directories {
                 if place.keeps_all {
@@ -117,6 +117,7 @@ async fn make(
     for word in [Word::Daily, Word::Weekly] {
         let count = Places::own(place, word);
         let Some(due) = due(InodeId(place.directory), word, count, now, reach) else { continue };
+        let due = pb::Pin { instant: context.client.instant_at(Time(due.instant)).0, ..due };
         let made = existing.get(&(due.directory, due.name.as_str())).copied();
         let Some(pin) = to_put(due, made, is_locked(context, place).await?) else { continue };
         let name = pin.name.clone();

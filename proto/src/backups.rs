@@ -56,7 +56,37 @@ pub fn awaits_review(map: &pb::ClusterMapReply) -> bool {
     map.backup_settings.as_ref().is_some_and(|settings| settings.unreviewed.is_some())
 }
 
+/// Whether disks have backups, and the janitor has not compared any with the cluster since its start.
+pub fn are_unchecked(map: &pb::ClusterMapReply) -> bool {
+    let has_ended = |report: &pb::BackupReport| {
+        Duration::from_nanos(report.stalled_ns) >= LATE_AFTER
+            || report.places.iter().any(|place| place.current_at != 0)
+    };
+    map.backup_settings.is_some()
+        && map.block_services.iter().any(|disk| disk.backup_bytes > 0)
+        && !report(map).is_some_and(has_ended)
+}
+
+/// Whether the cluster is of `restore --read-only` (BK-9).
+pub fn is_read_only(map: &pb::ClusterMapReply) -> bool {
+    map.backup_settings.as_ref().is_some_and(|settings| settings.is_read_only)
+}
+
+/// Why such a cluster refuses a change.
+pub const READ_ONLY: &str = "permission denied: this cluster is a read-only restore";
+
 impl pb::BackupSettings {
+    /// Backups of other lines up to this cut are no news to the registry.
+    pub fn known_until(&self) -> Time {
+        let restored = self.unreviewed.map_or(0, |restore| restore.cut);
+        Time(self.superseded_until.max(restored).max(self.newer.map_or(0, |newer| newer.cut)))
+    }
+
+    /// The newer backup, unless a restore has knowingly passed over it. Giving it up needs a consent of its own.
+    pub fn unexpected_newer(&self) -> Option<pb::NewerBackup> {
+        self.newer.filter(|_| self.unreviewed.is_none_or(|restore| restore.has_missed_newer))
+    }
+
     /// Whether this block service is the bucket that is a place.
     pub fn has_bucket(&self, block_service: u64) -> bool {
         self.bucket.as_ref().is_some_and(|bucket| bucket.block_service == block_service)

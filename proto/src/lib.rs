@@ -10,11 +10,17 @@ pub mod acl;
 pub mod address;
 pub mod backups;
 pub mod balance;
+#[doc(hidden)]
+pub mod calendar;
+#[doc(hidden)]
+pub mod clock;
 #[cfg(feature = "rpc")]
 #[doc(hidden)]
 pub mod codec;
 mod counted_paths;
 pub mod credit;
+#[doc(hidden)]
+pub mod doubt;
 pub mod errors;
 pub mod flags;
 pub mod hardware;

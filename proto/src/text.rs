@@ -46,6 +46,27 @@ pub fn duration(seconds: u64) -> String {
     in_one_unit(seconds, [" s", " min", " h", " days"])
 }
 
+/// A duration with its unit in full, which nobody can take for another one: `6 minutes`, `6 months`, `400 days`. It is rounded.
+#[doc(hidden)]
+pub fn period(seconds: u64) -> String {
+    const DAY: u64 = 86_400;
+    // Each with the count from which it is used for any duration, and how near a smaller count must be.
+    const UNITS: [(u64, &str, u64, u64); 5] = [
+        (31_557_600, "year", 5, DAY),
+        (2_630_016, "month", 24, 60),
+        (DAY, "day", 3, 60),
+        (3600, "hour", 3, 30),
+        (60, "minute", 2, 1),
+    ];
+    for (length, unit, count_min, error_max) in UNITS {
+        let units = seconds.saturating_add(length / 2) / length;
+        if units >= count_min || units > 0 && seconds.abs_diff(units * length) <= error_max {
+            return count(units, unit, &format!("{unit}s"));
+        }
+    }
+    count(seconds, "second", "seconds")
+}
+
 /// A duration for a table: `90s`, `12m`, `5d`.
 pub fn short_duration(seconds: u64) -> String {
     in_one_unit(seconds, ["s", "m", "h", "d"])
@@ -64,6 +85,14 @@ fn in_one_unit(seconds: u64, [second, minute, hour, day]: [&str; 4]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn periods_have_the_unit_that_people_would_say() {
+        let periods =
+            [1, 59, 360, 5400, 86_399, 30 * 86_400, 15_780_096, 31_557_600, 400 * 86_400].map(period);
+        let said = "1 second, 1 minute, 6 minutes, 90 minutes, 1 day, 30 days, 6 months, 1 year, 400 days";
+        assert_eq!(periods.join(", "), said);
+    }
 
     #[test]
     fn numbers_have_their_plural_separators_and_unit() {

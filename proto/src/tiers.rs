@@ -30,6 +30,10 @@ pub fn birthmarks(map: &pb::ClusterMapReply) -> Vec<pb::StoreBirthmark> {
     reported.map(|store| pb::StoreBirthmark { store: store.id, birthmark: store.birthmark }).collect()
 }
 
+/// The registry remembers this many of its last [reigns](pb::Reign).
+#[doc(hidden)]
+pub const REIGNS_MAX: usize = 32;
+
 impl pb::Span {
     /// Whether it is in a bucket, and not on disks.
     pub fn is_object(&self) -> bool {

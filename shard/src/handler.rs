@@ -151,6 +151,7 @@ impl Handler {
         (caller, authorized, reach): (Caller, bool, Reach),
         write: pb::Write,
     ) -> Result<Answer, pb::Error> {
+        self.cluster.borrow().check_writable(&write)?;
         let locks = if authorized || reach.is_some() { None } else { self.locks(&write).await? };
         let refused_locks = self.refused_locks(shard, &write, &reach).await?;
         let reach = match reach {
@@ -254,6 +255,7 @@ impl Handler {
         let cluster = Arc::clone(&self.cluster.borrow());
         let is_full = self.shell.consensus.is_almost_full();
         let room = check_room(shard, &write, writer.authorized, &cluster, is_full);
+        let date = self.shell.consensus.deadline_date();
         let admission = Arc::new(OnceLock::new());
         let lacking = Arc::new(OnceLock::new());
         let prepare = {
@@ -266,6 +268,8 @@ impl Handler {
                 let reader = write.reader;
                 let command = room.and_then(|()| writer.command(shard, view, write, now, &cluster));
                 let mut command = command.map_err(refusal)?;
+                object_lock::set_date(view, &mut command, date)
+                    .map_err(|error| refusal(internal(shard, &error)))?;
                 if let Some(bill) = &writer.bill {
                     let lack = credit.admit((shard, view), &mut command, &bill.lock(), now);
                     if let Some(lack) = lack.map_err(|error| refusal(internal(shard, &error)))? {

@@ -18,5 +18,7 @@ mod service;
 pub use eggs_replica::{Config, StartError, StoreService};
 // For restores, which replay the shards without a service.
 #[doc(hidden)]
+pub use eggs_shard_core::skipped_blocks;
+#[doc(hidden)]
 pub use eggs_shard_core::{ShardMachine, inventory};
 pub use service::Service;

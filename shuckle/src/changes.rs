@@ -46,6 +46,7 @@ pub(crate) fn object(op: &Op) -> Option<String> {
                 if op.wanted.is_empty() { "unchanged".to_owned() } else { format!("{:x?}", op.wanted) };
             Some(format!("{group}: wanted {wanted}, preferred {:x}", op.preferred))
         }
+        Op::PauseCollection(op) if op.trusts_clock => Some("the clocks are right".to_owned()),
         Op::PauseCollection(op) => Some(if op.paused { "paused" } else { "continued" }.to_owned()),
         Op::PutJob(op) if op.cancel => Some(format!("job {}, cancelled", op.id)),
         Op::PutJob(op) => Some(format!("{} of {}", task_kind(op.kind()), op.path)),
@@ -155,7 +156,7 @@ pub(crate) fn entry(
             return None;
         }
         // A new entry would also make every place write the registry again.
-        Op::ChangeBackups(op) if !is_about_bucket(op) => return None,
+        Op::ChangeBackups(op) if !is_audited(op) => return None,
         op => (operation_name(op), object(op)?),
     };
     Some(pb::AuditEntry {
@@ -184,13 +185,18 @@ fn backups(change: &BackupChange) -> String {
         }
         BackupChange::RemoveBucket(_) => "the bucket of the backups, removed".to_owned(),
         BackupChange::Ask(_) => "a backup now".to_owned(),
+        BackupChange::NoteNewer(_) => "a newer backup".to_owned(),
         BackupChange::HoldNs(_) => "the hold of a drill".to_owned(),
+        BackupChange::DiscardNewer(_) => "giving up a newer backup".to_owned(),
         BackupChange::EndDrill(_) => "the result of a drill".to_owned(),
     }
 }
 
-fn is_about_bucket(op: &pb::ChangeBackups) -> bool {
-    matches!(op.change, Some(BackupChange::AddBucket(_) | BackupChange::RemoveBucket(_)))
+fn is_audited(op: &pb::ChangeBackups) -> bool {
+    matches!(
+        op.change,
+        Some(BackupChange::AddBucket(_) | BackupChange::RemoveBucket(_) | BackupChange::DiscardNewer(_))
+    )
 }
 
 fn is_by_admin(pin: &pb::Pin, caller: &Caller) -> bool {

@@ -7,6 +7,7 @@
 //!
 //! Replicas that do not lead name the leader or pass requests on to it, and answer `Hello`.
 
+mod guards;
 mod known;
 mod snapshots;
 mod turns;
@@ -27,7 +28,7 @@ use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, InodeId, Message, RegistryError, ServiceError, Time, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
-    Admitted, Health, SharedMap, Step, WriteId, admit, audited, backups, bind_to_secret, limited,
+    Admitted, Health, SharedMap, Step, WriteId, admit, audited, backups, bind_to_secret, doubts, limited,
     operation_name,
 };
 use parking_lot::Mutex;
@@ -201,6 +202,7 @@ impl Registry {
         if let Op::AllowLock(op) = &op {
             Box::pin(self.inner.directories.check_object_lock(InodeId(op.directory))).await?;
         }
+        self.refuse_purge_in_doubt(&op).await?;
         let changed = changes::object(&op);
         let entry = changes::entry(&op, &caller, has_secret, address_of(extensions).filter(|_| !passed_on));
         bind_to_secret(&mut op, &self.inner.secret.trust().authority());
@@ -218,6 +220,10 @@ impl Registry {
             Op::Hello(_) => Answer::Hello(self.hello().await?),
             Op::Map(op) if is_limited => Answer::Map(limited::map(&self.map(op).await?)),
             Op::Map(op) => Answer::Map(self.map(op).await?),
+            Op::RegisterStore(pb::RegisterStore { clock: Some(report), .. }) => {
+                let answer = self.run(op, write, entry, limited).await?;
+                self.with_clock(answer, report).await?
+            }
             Op::ListPins(op) => {
                 // The fence is a write to the log. Shards refuse the purges of other callers anyway.
                 if caller.may(Needs::ADMIN, has_secret) || caller.has_grant(Role::Admin) {
@@ -317,12 +323,15 @@ impl Registry {
     /// All snapshots. The leader asks the others whether it still leads: one that was replaced may not know the newest
     /// snapshots, and what they keep would be collected. A `limited` caller gets those that a purge may name to it.
     pub(crate) async fn pins(&self, limited: Option<Caller>) -> Result<pb::ListPinsReply, pb::Error> {
+        let date = self.inner.shell.consensus.deadline_date();
         let read = move |views: &Views<'_>, now| {
             let view = views.get(GROUP)?;
-            Some(eggs_shuckle_core::list_pins(view, now).and_then(|all| match &limited {
-                Some(caller) => limited::snapshots(view, all, caller),
-                None => Ok(all),
-            }))
+            Some(eggs_shuckle_core::list_pins_by(view, now, date.unwrap_or(now)).and_then(
+                |all| match &limited {
+                    Some(caller) => limited::snapshots(view, all, caller),
+                    None => Ok(all),
+                },
+            ))
         };
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
@@ -424,16 +433,20 @@ impl Registry {
         let sets_replicas = matches!(op, Op::SetReplicas(_));
         let changes_areas = matches!(op, Op::SetGrant(_) | Op::FinishArea(_) | Op::ChangeHandover(_));
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
+        let date = self.inner.shell.consensus.deadline_date();
         let prepare = move |view: &dyn Table, time: Time| {
             let failed = |error| encode(Answer::Error(storage(&error)));
             let mut health = health.lock();
             let step = match (&op, &limited) {
                 (Op::Join(op), _) => eggs_shuckle_core::let_in(view, op, time),
-                (op, Some(caller)) => health.limited_request(view, op, caller, stopwatch.now(), time),
+                (op, Some(caller)) => {
+                    health.limited_request(view, op, caller, stopwatch.now(), date.unwrap_or(time))
+                }
                 (op, None) => health.request(view, op, stopwatch.now()),
             };
             match step.map_err(failed)? {
                 Step::Log(command) => {
+                    let command = doubts::dated(view, command, date).map_err(failed)?;
                     Ok(audited(view, command, entry).map_err(failed)?.encode_to_vec().into())
                 }
                 Step::Answer(answer) => Err(encode(answer)),
@@ -505,12 +518,14 @@ impl Registry {
         }
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
         let epoch = self.inner.secret.gate().access().epoch;
+        let date = self.inner.shell.consensus.deadline_date();
         let prepare = move |view: &dyn Table, time: Time| {
             let (mut health, now) = (health.lock(), stopwatch.now());
             health.saw_epoch(epoch);
-            let next = match eggs_shuckle_core::due_expiry(view, time) {
+            let next = match eggs_shuckle_core::due_expiry(view, date.unwrap_or(time)) {
                 Ok(None) => health.next_command(view, now),
-                due => due,
+                Ok(Some(due)) => doubts::dated(view, due, date).map(Some),
+                Err(error) => Err(error),
             };
             let next = match next {
                 Ok(None) => health.record_history(view, now, time),
@@ -532,7 +547,7 @@ impl Registry {
                 self.learn(Some(&access));
             }
             Answer::Events(_) => {}
-            _ if is_logged => tracing::info!("the planned replicas or leaders have changed"),
+            _ if is_logged => tracing::debug!("the leader has logged a plan or a note"),
             _ => {}
         }
         Ok(())

@@ -323,7 +323,7 @@ impl Service {
             closed: self.closed || self.registry.is_closed(),
         };
         let command = Some(Command::Found(found));
-        let command = Bytes::from(pb::RegistryCommand { command, audit: None }.encode_to_vec());
+        let command = Bytes::from(pb::RegistryCommand { command, ..Default::default() }.encode_to_vec());
         loop {
             let command = command.clone();
             match handle.write(GROUP, SessionId(0), 0, move |_, _| Ok(command)).await {

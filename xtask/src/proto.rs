@@ -24,9 +24,9 @@ mod tests {
     const CODE: &str = "proto/src/generated/eggs.v1.rs";
 
     /// In the order of their messages in the code.
-    const FILES: [&str; 12] = [
+    const FILES: [&str; 13] = [
         "common", "backup", "shard", "crossdir", "registry", "block", "log", "storage", "peer", "login",
-        "cache", "history",
+        "cache", "history", "doubt",
     ];
 
     /// `eggs-proto` has gRPC only with this feature.

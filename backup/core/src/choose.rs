@@ -2,10 +2,18 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 pub use eggs_proto::backups::DISK_PLACES;
 use eggs_proto::backups::takes_backups;
-use eggs_proto::{BlockServiceId, flags, pb};
+use eggs_proto::{BlockServiceId, backups, flags, pb};
+
+/// For this long after a purge, people are taken to wait for its space …
+const PURGE_COUNTS_FOR: Duration = Duration::from_secs(600);
+/// … and the stores get this long to free enough by themselves.
+const LAST_STAYS_FOR: Duration = Duration::from_secs(60);
+/// A smaller backup frees too little to be given up.
+const WORTH_BYTES_MIN: u64 = 4 << 20;
 
 /// The disks that should have backups. They share no failure domain, no device, and no device with the metadata, as far as the cluster
 /// allows. Among equals, the `current` ones stay. Those that are `failing` are the last choice.
@@ -43,6 +51,28 @@ pub fn abandoned(map: &pb::ClusterMapReply, chosen: &BTreeSet<BlockServiceId>) -
     with_backups.map(|disk| BlockServiceId(disk.id)).filter(|id| !chosen.contains(id)).collect()
 }
 
+/// The backups that keep a purge from freeing a full device with metadata. They cannot shrink without room, so they must go, and are
+/// begun afresh. The cluster's last one goes only if that has not helped, since it would be lost with that device anyway.
+pub fn in_the_way(map: &pb::ClusterMapReply, since_purge: Duration) -> Vec<BlockServiceId> {
+    let full = map.stores.iter().filter(|store| store.alive && store.full && store.device != 0);
+    let full = BTreeSet::from_iter(full.map(|store| store.device));
+    let with_backups =
+        map.block_services.iter().filter(|disk| disk.backup_bytes > 0 && flags::readable(disk.flags));
+    let (mut beside, elsewhere): (Vec<_>, Vec<_>) =
+        with_backups.partition(|disk| full.contains(&disk.device));
+    let cut = |disk: &pb::BlockServiceInfo| {
+        let place = backups::report(map)?.places.iter().find(|place| place.block_service == disk.id)?;
+        Some(place.cut).filter(|&cut| cut != 0)
+    };
+    beside.sort_by_key(|disk| (cut(disk), disk.backup_bytes));
+    if elsewhere.iter().all(|disk| cut(disk).is_none()) && (beside.len() > 1 || since_purge < LAST_STAYS_FOR)
+    {
+        beside.pop();
+    }
+    beside.retain(|disk| disk.backup_bytes >= WORTH_BYTES_MIN && since_purge < PURGE_COUNTS_FOR);
+    beside.iter().map(|disk| BlockServiceId(disk.id)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -64,6 +94,33 @@ mod tests {
 
     fn ids(ids: &[u64]) -> BTreeSet<BlockServiceId> {
         ids.iter().copied().map(BlockServiceId).collect()
+    }
+
+    #[test]
+    fn backups_make_room_on_a_full_device_after_a_purge_and_the_last_one_waits() {
+        let going = |devices: &[u64], seconds| {
+            let disk = |(id, &device)| pb::BlockServiceInfo {
+                id,
+                device,
+                backup_bytes: id << 30,
+                ..Default::default()
+            };
+            let places = vec![pb::BackupPlace { block_service: 3, cut: 1, ..Default::default() }];
+            let backups = Some(pb::BackupReport { places, ..Default::default() });
+            let map = pb::ClusterMapReply {
+                janitor: Some(pb::JanitorInfo { alive: true, backups, ..Default::default() }),
+                backup_settings: Some(pb::BackupSettings::default()),
+                stores: vec![pb::StoreInfo { alive: true, full: true, device: 7, ..Default::default() }],
+                block_services: (1..).zip(devices).map(disk).collect(),
+                ..Default::default()
+            };
+            Vec::from_iter(in_the_way(&map, Duration::from_secs(seconds)).iter().map(|id| id.0))
+        };
+        assert_eq!(going(&[7, 7, 7], 100), [1, 2]);
+        assert_eq!(going(&[7, 8, 8], 5), [1]);
+        assert!(going(&[7, 8], 5).is_empty(), "the other backup is not complete");
+        assert_eq!(going(&[7], 100), [1]);
+        assert!(going(&[7], 5).is_empty() && going(&[7, 7, 7], 5000).is_empty());
     }
 
     #[test]

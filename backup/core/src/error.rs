@@ -1,5 +1,8 @@
 //! Why a backup could not be written or read.
 
+use eggs_proto::Time;
+use eggs_proto::text::utc_minute;
+
 use crate::place::PlaceError;
 
 /// Each has one line for people.
@@ -14,6 +17,10 @@ pub enum BackupError {
     Place(String),
     #[error("another janitor writes backups there")]
     Overtaken,
+    #[error("its backup of {} has changes that the cluster lacks", utc_minute(*.0))]
+    Ahead(Time),
+    #[error("the cluster has lost changes that were already read")]
+    Diverged,
     #[error("the backup is damaged: {0}")]
     Damaged(String),
     #[error("the backup has format {0}, which this program does not know: use a newer one")]

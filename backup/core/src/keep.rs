@@ -10,7 +10,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
-    /// The newest cut. The one before it stays, too, in case a file of the newest is damaged, but its blocks may be erased.
+    /// The newest cut. The one before it stays for a day, in case a file of the newest is damaged, but its blocks may be erased.
     Newest,
     /// The last cut of each hour for a day, and then that of each day. A cut's time begins when the next one is made: the last cut
     /// before a mistake may be weeks old if the cluster was idle.
@@ -32,8 +32,8 @@ impl Keep {
     }
 
     fn keeps(self, cut: Time, next: Time, is_second: bool, now: Time) -> bool {
-        let Keep::For(time) = self else { return is_second };
         let age = now.since(next);
+        let Keep::For(time) = self else { return is_second && age < DAY };
         let period = if age < DAY { HOUR } else { DAY }.as_nanos();
         let is_last_of_period = u128::from(cut.0) / period != u128::from(next.0) / period;
         age < time && (is_second || is_last_of_period)
@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn a_disk_keeps_two_cuts() {
-        assert_eq!(left(Keep::Newest, 1..100, 100_000), [98, 99]);
+        assert_eq!(left(Keep::Newest, 1..100, 200), [98, 99]);
+        assert_eq!(left(Keep::Newest, 1..100, 100_000), [99], "the older one goes after a day");
     }
 
     #[test]

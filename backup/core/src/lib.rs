@@ -7,7 +7,7 @@
 //! The async functions here need no runtime. They reach the world through [`Source`] and [`Place`], so the janitor and the simulation
 //! run the same code.
 //!
-//! Reading order: [`place`], [`files`], [`run`], [`writer`], [`keep`], [`horizon`], [`choose`], [`replay`].
+//! Reading order: [`place`], [`files`], [`run`], [`writer`], [`keep`], [`lines`], [`horizon`], [`choose`], [`replay`].
 //!
 //! # Invariants
 //! - **BK-1** A restore has all that was acknowledged before the round of its backup began, and nothing that began after the cut. With
@@ -21,6 +21,8 @@
 //! - **BK-5** The old cluster changes nothing on a disk or in a bucket that a restore has taken over.
 //! - **BK-6** A bucket that is a place has every byte of the files as of the instant to which its manifest is complete.
 //! - **BK-7** No login removes what a locked snapshot has.
+//! - **BK-8** No backup that has changes which the cluster lacks is deleted, or passed over by a restore, until an admin has given it up.
+//! - **BK-9** A read-only restore changes nothing on its disks or in its buckets.
 //!
 //! This crate is internal.
 
@@ -29,6 +31,7 @@ mod error;
 pub mod files;
 pub mod horizon;
 pub mod keep;
+pub mod lines;
 pub mod place;
 pub mod replay;
 pub mod run;

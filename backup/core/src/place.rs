@@ -89,6 +89,21 @@ pub async fn read_manifest(place: &impl Place, number: u64) -> Result<pb::Backup
     manifest.ok_or_else(|| BackupError::Damaged(format!("{name} is not a manifest")))
 }
 
+/// The newest manifest of a place that can be read and has a backup.
+///
+/// # Errors
+/// If the place does not answer, or a newer program has written there.
+pub async fn newest(place: &impl Place) -> Result<Option<pb::BackupManifest>, BackupError> {
+    for number in Listing::read(place).await?.manifests().into_iter().rev() {
+        match read_manifest(place, number).await {
+            Ok(manifest) if manifest.cut != 0 => return Ok(Some(manifest)),
+            Ok(_) | Err(BackupError::Damaged(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
+}
+
 /// Reads every file of a manifest. A damaged one is removed, so that the place's writer misses it and begins afresh. That writer may
 /// remove files meanwhile.
 ///

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use eggs_proto::{GroupId, Time, pb};
 
+use crate::lines::Review;
+
 /// Every request has a deadline. An error is one line for people.
 pub trait Source {
     /// Sends a request to the leader of `group`.
@@ -19,6 +21,9 @@ pub trait Source {
 
     /// The cluster's time.
     fn now(&self) -> Time;
+
+    /// By the latest map.
+    fn review(&self) -> Review;
 
     /// Any random number.
     fn entropy(&self) -> u64;

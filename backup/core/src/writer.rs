@@ -12,6 +12,7 @@ mod follow;
 mod tidy;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_proto::{BlockServiceId, ClusterId, GroupId, Message as _, Time, pb};
@@ -22,6 +23,7 @@ use crate::error::BackupError;
 use crate::files::{BODY_BYTES_MAX, Name};
 use crate::horizon::Promise;
 use crate::keep::Keep;
+use crate::lines;
 use crate::place::{Listing, Place, read_manifest, write_file};
 use crate::run::RunWriter;
 use crate::source::Source;
@@ -37,11 +39,19 @@ pub struct Sizes {
     pub log_bytes_min: u64,
     /// … or has more runs, each of which the manifest lists.
     pub runs_max: usize,
+    /// A group with older entries gets a new base, too. So a purged name leaves the newest backup within twice this time.
+    pub log_age_max: Duration,
 }
 
 impl Default for Sizes {
     fn default() -> Sizes {
-        Sizes { file_bytes: BODY_BYTES_MAX, tail_bytes: 256 << 10, log_bytes_min: 64 << 20, runs_max: 4096 }
+        Sizes {
+            file_bytes: BODY_BYTES_MAX,
+            tail_bytes: 256 << 10,
+            log_bytes_min: 64 << 20,
+            runs_max: 4096,
+            log_age_max: Duration::from_secs(3 * 24 * 3600),
+        }
     }
 }
 
@@ -73,10 +83,10 @@ pub struct Writer<P> {
 }
 
 impl<P: Place> Writer<P> {
-    /// Continues the newest manifest of the place. It begins afresh if that is damaged, or of another cluster.
+    /// Continues the newest manifest of the place. It begins afresh if that is damaged, or of another line.
     ///
     /// # Errors
-    /// If the place does not answer, or a newer program has written there.
+    /// If the place does not answer, a newer program has written there, or its backup is ahead of the cluster.
     pub async fn open(place: P, plan: Plan, source: &impl Source) -> Result<Writer<P>, BackupError> {
         let listing = Listing::read(&place).await?;
         let numbers = listing.manifests();
@@ -88,6 +98,10 @@ impl<P: Place> Writer<P> {
                 Err(error) => return Err(error),
             }
         }
+        let is_continued = match manifests.values().rfind(|manifest| manifest.cut != 0) {
+            Some(newest) => lines::is_continued(source, plan.cluster, plan.place, newest).await?,
+            None => false,
+        };
         let mut last = numbers.last().copied().unwrap_or(0);
         if listing.names().any(|name| name.number() > last) {
             // A round has failed, or is under way elsewhere. Its files may go once its number is taken.
@@ -97,9 +111,7 @@ impl<P: Place> Writer<P> {
             write_file(&place, Name::Manifest(last), &copy.encode_to_vec()).await?;
             manifests.insert(last, copy);
         }
-        let is_usable = |manifest: &&pb::BackupManifest| {
-            manifest.cluster_id[..] == plan.cluster.0[..] && listing.lacks(manifest).is_none()
-        };
+        let is_usable = |manifest: &&pb::BackupManifest| is_continued && listing.lacks(manifest).is_none();
         let continued = manifests.get(&last).filter(is_usable).cloned().unwrap_or_default();
         let mut writer = Writer {
             log: RunWriter::new(0, 0, plan.sizes.file_bytes),
@@ -157,6 +169,21 @@ impl<P: Place> Writer<P> {
         Ok(reply.digest != known_digest)
     }
 
+    /// Whether a round would let old files go, which may have purged names.
+    pub fn is_stale(&self, source: &impl Source) -> bool {
+        let has_old_log =
+            self.groups.values().any(|stored| follow::is_old(stored, source.now(), self.plan.sizes));
+        has_old_log || self.staying(source).len() < self.manifests.len()
+    }
+
+    /// Makes the next backup use no file from before this instant.
+    pub fn distrust_before(&mut self, instant: Time, source: &impl Source) {
+        if Time(self.draft.begun_at) < instant {
+            self.renewals.clear();
+            self.begin_draft(pb::BackupManifest::default(), self.draft.number, source);
+        }
+    }
+
     pub fn set_keep(&mut self, keep: Keep) {
         self.plan.keep = keep;
     }
@@ -184,7 +211,8 @@ impl<P: Place> Writer<P> {
         let stored = std::mem::take(&mut continued.groups);
         self.groups.extend(stored.into_iter().map(|group| (GroupId(group.group as u16), group)));
         let cluster_id = Bytes::copy_from_slice(&self.plan.cluster.0);
-        self.draft = pb::BackupManifest { number, cluster_id, ..continued };
+        let begun_at = if continued.cut == 0 { source.now().0 } else { continued.begun_at };
+        self.draft = pb::BackupManifest { number, cluster_id, begun_at, ..continued };
         self.log = self.begin_run(source);
     }
 

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use eggs_daemon::directory::{DirectoryError, Problem};
 use eggs_daemon::{DataDirectory, Secret};
-use eggs_proto::ClusterId;
+use eggs_embedded::is_older_than;
 use eggs_proto::limits::REPLICAS;
+use eggs_proto::{ClusterId, pb};
 
 use crate::error::{Error, Result, about};
 use crate::folder::WorkFolder;
@@ -77,7 +78,7 @@ impl Data {
         &self.path
     }
 
-    /// Refuses stores that are in use, look complete, or cannot be moved.
+    /// Refuses stores that are in use, or cannot be moved.
     pub fn check_stores(&self) -> Result {
         for folder in self.hosts().into_iter().chain(self.stores()) {
             let in_use =
@@ -86,14 +87,20 @@ impl Data {
                 return Err(Error::InUse(folder));
             }
         }
-        let is_complete =
-            |name: &&str| self.hosts().iter().any(|host| looks_complete(&host.join(name), name));
-        if STORES.iter().all(is_complete) {
-            return Err(Error::HasStores(self.path.clone()));
-        }
         match self.stores().into_iter().find(|store| is_mount_point(store)) {
             Some(store) => Err(Error::MountPoint(store)),
             None => Ok(()),
+        }
+    }
+
+    /// Refuses stores that look complete, unless the `backup` has changes that they lack.
+    pub fn check_replaceable(&self, backup: Option<&pb::BackupManifest>) -> Result {
+        let mut hosts = self.hosts();
+        hosts.retain(|host| STORES.iter().any(|name| host.join(name).exists()));
+        let is_complete = |name: &&str| hosts.iter().any(|host| looks_complete(&host.join(name), name));
+        match STORES.iter().all(is_complete) && !backup.is_some_and(|backup| is_older_than(&hosts, backup)) {
+            true => Err(Error::HasStores(self.path.clone())),
+            false => Ok(()),
         }
     }
 
@@ -233,6 +240,16 @@ impl Drop for Data {
         // A folder with anything in it stays.
         let _ = self.made.iter().try_for_each(fs::remove_dir);
     }
+}
+
+/// Refuses a directory in which a read-only restore would move or change anything.
+pub(super) fn check_unused(path: &Path, disks: &[PathBuf]) -> Result {
+    let mut entries = path.read_dir().into_iter().flatten().flatten();
+    let is_used = entries.any(|entry| entry.file_name() != WORK && entry.file_name() != "lost+found");
+    let existing = path.ancestors().find_map(|above| above.canonicalize().ok()).unwrap_or_default();
+    let is_on_disk =
+        disks.iter().any(|disk| disk.canonicalize().is_ok_and(|disk| existing.starts_with(disk)));
+    if is_used || is_on_disk { Err(Error::NotEmpty(path.to_owned())) } else { Ok(()) }
 }
 
 /// The name of the folders for what the restore of this cluster replaces.

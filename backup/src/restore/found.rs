@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use eggs_backup_core::files::Name;
-use eggs_backup_core::{Listing, place};
+use eggs_backup_core::{Listing, lines, place};
 use eggs_proto::{ClusterId, Time, pb};
 use eggs_shuckle_core::restored::Contents;
 use futures_util::stream::{self, StreamExt as _};
@@ -77,6 +77,17 @@ impl Found<'_> {
 
     pub fn cluster(&self) -> Option<ClusterId> {
         ClusterId::from_bytes(&self.manifest.cluster_id)
+    }
+
+    /// Whether a restore of the best of `all` would pass over it.
+    pub fn competes_with(&self, all: &[Found<'_>]) -> bool {
+        all.first().is_some_and(|best| lines::competes(&best.manifest, &self.manifest))
+    }
+
+    /// The latest of `all`, if that is later than this one.
+    pub fn newer(&self, all: &[Found<'_>]) -> Option<pb::NewerBackup> {
+        let latest = all.iter().filter(|other| other.cut() > self.cut()).max_by_key(|other| other.cut())?;
+        Some(pb::NewerBackup { block_service: latest.place.id.0, cut: latest.manifest.cut })
     }
 
     /// Whether the cluster has kept the blocks that it names on these disks and buckets (BK-2).

@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 use rustix::fs::Access;
 use rustix::io::Errno;
 
+use super::Restore;
 use super::data::check_owner;
 use super::plan::{GivenDisk, Note};
 use crate::error::{Error, Result, about, blocking};
@@ -24,7 +25,7 @@ use crate::error::{Error, Result, about, blocking};
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 const SILENT: &str = "the disk does not answer";
 
-/// A disk, locked, or a bucket.
+/// A disk or a bucket. A disk is locked, unless the restore is read-only.
 #[derive(Debug)]
 pub(super) struct Given {
     /// Its path or address, for people.
@@ -43,16 +44,12 @@ enum Medium {
 }
 
 /// Opens all of them. A folder that is no disk, or whose disk is dead, gets a note.
-pub(super) async fn open(
-    paths: &[PathBuf],
-    buckets: &[eggs_cloud::Bucket],
-    notes: &mut Vec<Note>,
-) -> Result<Vec<Given>> {
+pub(super) async fn open(asked: &Restore, notes: &mut Vec<Note>) -> Result<Vec<Given>> {
     let mut seen = BTreeSet::new();
     let paths =
-        paths.iter().filter(|&path| seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone())));
+        asked.disks.iter().filter(|&path| seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone())));
     let mut all = Vec::new();
-    for opened in join_all(paths.cloned().map(open_disk)).await {
+    for opened in join_all(paths.cloned().map(|path| open_disk(path, asked.is_read_only))).await {
         match opened {
             Ok(disk) => all.push(disk),
             Err(Error::Given { name, error: OfflineError::InUse }) => return Err(Error::DiskInUse(name)),
@@ -65,7 +62,7 @@ pub(super) async fn open(
     if all.len() > DISKS_MAX {
         return Err(Error::TooManyDisks);
     }
-    for bucket in buckets {
+    for bucket in &asked.buckets {
         all.push(Given::bucket(bucket.clone()).await?);
     }
     for (index, one) in all.iter().enumerate() {
@@ -79,14 +76,14 @@ pub(super) async fn open(
     Ok(all)
 }
 
-async fn open_disk(path: PathBuf) -> Result<Given> {
+async fn open_disk(path: PathBuf, is_read_only: bool) -> Result<Given> {
     let name = path.display().to_string();
-    let opened = tokio::time::timeout(ANSWER_MAX, blocking(move || Given::disk(&path))).await;
+    let opened = tokio::time::timeout(ANSWER_MAX, blocking(move || Given::disk(&path, is_read_only))).await;
     opened.unwrap_or_else(|_| Err(Error::Given { name, error: OfflineError::Failed(SILENT.to_owned()) }))
 }
 
 impl Given {
-    fn disk(path: &Path) -> Result<Given> {
+    fn disk(path: &Path, is_read_only: bool) -> Result<Given> {
         let path = std::path::absolute(path).map_err(about(path))?;
         let name = path.display().to_string();
         // A disk that this user may not enter is not dead.
@@ -102,11 +99,14 @@ impl Given {
             }
             identity => identity.map_or(0, |identity| identity.storage_class),
         };
-        let disk = OfflineDisk::open(&path).map_err(|error| Error::Given { name: name.clone(), error })?;
-        check_owner(&path.join("identity"))?;
-        // Its takeover would fail only after those of the others.
-        if matches!(rustix::fs::access(&path, Access::WRITE_OK), Err(Errno::ROFS | Errno::ACCESS)) {
-            return Err(Error::ReadOnly(path));
+        let opened = if is_read_only { OfflineDisk::borrow(&path) } else { OfflineDisk::open(&path) };
+        let disk = opened.map_err(|error| Error::Given { name: name.clone(), error })?;
+        if !is_read_only {
+            check_owner(&path.join("identity"))?;
+            // Its takeover would fail only after those of the others.
+            if matches!(rustix::fs::access(&path, Access::WRITE_OK), Err(Errno::ROFS | Errno::ACCESS)) {
+                return Err(Error::ReadOnly(path));
+            }
         }
         let id = disk.service();
         let formatted_by = disk.formatted_by();

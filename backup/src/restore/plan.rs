@@ -18,6 +18,8 @@ pub struct Plan {
     pub place: String,
     /// The instant that comes back.
     pub cut: Time,
+    /// It takes over nothing.
+    pub is_read_only: bool,
     /// If not, the old cluster may have erased blocks of files that were deleted or moved after the cut.
     pub is_promised: bool,
     /// Set if the place is a bucket that has all contents as of an instant.

@@ -9,7 +9,6 @@ use eggs_consensus_core::{
     Answer, BegunTurn, FinishedJob, GroupError, GroupId, Now, PeerBatch, ProposalId, ReadTicket, Role,
     StorageError, Ticks, Turn,
 };
-use eggs_daemon::clock::wall;
 use eggs_daemon::watchdog::Pulse;
 use eggs_machine::group::{self, Applied as GroupApplied};
 use eggs_proto::StoreId;
@@ -304,7 +303,7 @@ impl EventLoop {
     }
 
     fn now(&self) -> Now {
-        Now { monotonic: self.started.elapsed(), wall: wall() }
+        Now { monotonic: self.started.elapsed(), wall: self.shared.clock.date() }
     }
 
     fn take_notices(&mut self, notices: Notices) -> Result<(), GroupError> {

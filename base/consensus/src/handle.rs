@@ -8,6 +8,7 @@ use bytes::Bytes;
 use eggs_consensus_core::{GroupId, GroupStatus};
 use eggs_daemon::Secret;
 use eggs_machine::Table;
+use eggs_proto::clock::GuardedClock;
 use eggs_proto::{ClusterId, SessionId, StoreId, Time, pb};
 use tokio::sync::{oneshot, watch};
 
@@ -266,12 +267,29 @@ impl Handle {
 
     /// How far the time of [`Handle::now`] is ahead of this host's clock.
     pub fn clock_lead(&self) -> Duration {
-        self.shared.clock.lead()
+        self.shared.clock.read().lead()
+    }
+
+    /// Calls `with` on the store's clock, which is locked meanwhile.
+    pub fn with_clock<T>(&self, with: impl FnOnce(&mut GuardedClock) -> T) -> T {
+        with(&mut self.shared.clock.read())
+    }
+
+    /// The date by which deadlines end now. `None`: that is the present instant.
+    pub fn deadline_date(&self) -> Option<Time> {
+        let mut clock = self.shared.clock.read();
+        let now = clock.now();
+        clock.deadline_date(now)
+    }
+
+    /// Notes the time for the next start. Blocks.
+    pub fn save_clock(&self) {
+        self.shared.clock.save();
     }
 
     /// Takes in a time from a message. Returns false if it is too far ahead to be believed.
     pub fn observe(&self, seen: Time) -> bool {
-        self.shared.clock.observe(seen)
+        self.shared.clock.read().observe(seen)
     }
 
     /// Waits until the thread has ended. Returns the reason if it failed.

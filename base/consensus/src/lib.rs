@@ -51,6 +51,7 @@
 
 mod any_machine;
 mod cause;
+mod clock;
 mod directories;
 mod error;
 mod event;
@@ -77,6 +78,7 @@ mod transport;
 mod views;
 mod workers;
 
+pub use clock::last_running;
 pub use eggs_consensus_core::{Fate, GroupId, GroupStatus, Membership, Progress, Role, Survivor};
 pub use error::ConsensusError;
 pub use event::Event;

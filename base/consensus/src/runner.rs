@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use crate::any_machine::{AnyMachine, typed};
 use crate::cause::is_full;
+use crate::clock::SharedClock;
 use crate::error::ConsensusError;
 use crate::event::Event;
 use crate::event_loop::{EventLoop, IdleState, Next, OnEvent};
@@ -74,7 +75,7 @@ fn spawn_any(
         let machine_of = Arc::clone(&machine_of);
         Box::new(move |group| machine(&machine_of, group).is_some())
     };
-    let shared = Arc::new(Shared::new(name, options.store, knows));
+    let shared = Arc::new(Shared::new(name, options.store, SharedClock::open(&options.directory), knows));
     let woken = Arc::clone(&shared);
     let wake = Arc::new(move || woken.wake());
     let opener = Opener { options: options.clone(), machine_of, space: Arc::clone(&space), wake };
@@ -202,6 +203,7 @@ impl Runner {
         let Some(thread) = self.thread.take() else { return };
         self.shared.inbox.tell(|notices| notices.stop = true);
         let _ = thread.join();
+        self.shared.clock.save();
     }
 }
 

@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 
 use eggs_consensus_core::{GroupId, Membership, Role, Wanted};
 use eggs_daemon::Secret;
-use eggs_daemon::clock::wall;
 use eggs_proto::limits::STALE_AFTER;
-use eggs_proto::time::HybridClock;
-use eggs_proto::{ClusterId, StoreId, Time, pb};
+use eggs_proto::{ClusterId, StoreId, pb};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock::SharedClock;
 use crate::inbox::{Inbox, Notices};
 use crate::labels::Labels;
 
@@ -75,12 +74,12 @@ struct Followed {
 }
 
 impl Shared {
-    pub(crate) fn new(name: &'static str, store: StoreId, knows: Knows) -> Self {
+    pub(crate) fn new(name: &'static str, store: StoreId, clock: SharedClock, knows: Knows) -> Self {
         Shared {
             name,
             store,
             labels: Labels::new(name, store),
-            clock: SharedClock::default(),
+            clock,
             inbox: Inbox::default(),
             stopped: CancellationToken::new(),
             joined: watch::Sender::new(None),
@@ -293,41 +292,14 @@ fn said_of(place: &pb::GroupPlace) -> (Vec<StoreId>, Wanted) {
     (stores(&place.founding), Wanted { voters: stores(&place.wanted), preferred, known })
 }
 
-/// The process's hybrid logical clock, on top of the system's clock.
-#[derive(Debug, Default)]
-pub(crate) struct SharedClock {
-    clock: Mutex<HybridClock>,
-}
-
-impl SharedClock {
-    pub(crate) fn now(&self) -> Time {
-        let wall = wall();
-        self.clock.lock().now(wall)
-    }
-
-    pub(crate) fn observe(&self, seen: Time) -> bool {
-        let wall = wall();
-        self.clock.lock().observe(seen, wall)
-    }
-
-    pub(crate) fn lead(&self) -> Duration {
-        let wall = wall();
-        self.clock.lock().lead(wall)
-    }
-
-    /// Takes in the time of a group, however far it is ahead of the system's clock: time never goes back.
-    pub(crate) fn raise(&self, to: Time) {
-        self.clock.lock().observe(to, to);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn who_said_where_it_is_is_found_again_there_and_nowhere_else() {
-        let shared = Shared::new("test", StoreId(1), Box::new(|_| true));
+        let shared =
+            Shared::new("test", StoreId(1), SharedClock::open("absent".as_ref()), Box::new(|_| true));
         let found = |address: &str| {
             shared.found_at(vec![(StoreId(2), address.to_owned())]);
             shared.address(StoreId(2)).unwrap()
@@ -344,7 +316,8 @@ mod tests {
 
     #[test]
     fn a_map_moves_only_stores_that_it_had_elsewhere_before() {
-        let shared = Shared::new("test", StoreId(1), Box::new(|_| true));
+        let shared =
+            Shared::new("test", StoreId(1), SharedClock::open("absent".as_ref()), Box::new(|_| true));
         let map = |address: &str, last_seen| {
             let store =
                 |id| pb::StoreInfo { id, address: address.to_owned(), last_seen, ..Default::default() };

@@ -35,6 +35,7 @@
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod asker;
+mod boot_time;
 mod buffered;
 pub mod bulk;
 mod calls;
@@ -47,6 +48,7 @@ mod trust;
 mod web_certificate;
 
 pub use asker::{Asker, entropy, has_other_secret, reason};
+pub use boot_time::boot_time;
 pub use buffered::Buffered;
 pub use calls::Calls;
 pub use channel::Channel;

@@ -47,7 +47,9 @@ impl Owner {
 
     /// The cluster with this map, as the owner of the disks that it takes over.
     pub fn of_map(cluster: ClusterId, map: &pb::ClusterMapReply) -> Owner {
-        Owner { cluster, restores: map.backup_settings.as_ref().map_or(0, |settings| settings.restores) }
+        // A read-only restore takes over nothing.
+        let settings = map.backup_settings.as_ref().filter(|settings| !settings.is_read_only);
+        Owner { cluster, restores: settings.map_or(0, |settings| settings.restores) }
     }
 
     /// Whether a restore has made it the owner.

@@ -153,6 +153,8 @@ impl Identity {
             return Err(IdentityError::Older { found: version });
         }
         let length = u32_at(bytes, 12).ok_or(damaged("it is cut off"))?;
+        // A takeover of a full disk was interrupted after it had made room for the owner.
+        let bytes = bytes.strip_suffix(&[0; OWNER]).unwrap_or(bytes);
         if length as usize != bytes.len() || bytes.len() < FIXED + CRC {
             return Err(damaged("it is not as long as it says"));
         }

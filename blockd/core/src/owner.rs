@@ -2,6 +2,8 @@
 //!
 //! Copies have the same id and keys, give out the same block ids, and disagree on what is garbage. They differ in the *birthmarks* of their
 //! data directories. The object `owner` lists those of one registry, and follows it while its hosts are replaced one by one.
+//!
+//! An image of a machine has the same birthmarks. So the object also has the latest *reign* of the registry, which an older image lacks.
 
 use std::collections::BTreeSet;
 
@@ -28,19 +30,37 @@ pub fn birthmarks(map: &pb::ClusterMapReply) -> BTreeSet<u64> {
     tiers::birthmarks(map).iter().map(|mark| mark.birthmark).take(MARKS_MAX).collect()
 }
 
-/// Compares the object `owner`, if there is one, with the birthmarks of this cluster.
-pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>) -> Ownership {
+/// Compares the object `owner`, if there is one, with the birthmarks and reigns of this cluster.
+pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -> Ownership {
     let mark = |line: &str| u64::from_str_radix(line.strip_prefix("registry ")?, 16).ok();
     let listed = Vec::from_iter(owner.unwrap_or_default().lines().filter_map(mark));
     if owner.is_some() && !listed.iter().any(|mark| ours.contains(mark)) {
         return Ownership::Foreign;
     }
-    if ours.iter().all(|mark| listed.contains(mark)) {
+    let noted = owner.unwrap_or_default().lines().find_map(reign);
+    if noted.is_some_and(|noted| !is_known(noted, reigns)) {
+        return Ownership::Foreign;
+    }
+    if ours.iter().all(|mark| listed.contains(mark)) && noted.as_ref() == reigns.last() {
         return Ownership::Ours;
     }
     let marks = ours.iter().chain(listed.iter().filter(|mark| !ours.contains(mark)));
-    let lines = Vec::from_iter(marks.take(MARKS_MAX).map(|mark| format!("registry {mark:016x}\n")));
+    let mut lines = Vec::from_iter(marks.take(MARKS_MAX).map(|mark| format!("registry {mark:016x}\n")));
+    lines.extend(reigns.last().map(|reign| format!("reign {} {}\n", reign.began_at, reign.noted_at)));
     Ownership::Claim(format!("{HEADER}\n{}", lines.concat()))
+}
+
+fn reign(line: &str) -> Option<pb::Reign> {
+    let (began_at, noted_at) = line.strip_prefix("reign ")?.split_once(' ')?;
+    Some(pb::Reign { began_at: began_at.parse().ok()?, noted_at: noted_at.parse().ok()? })
+}
+
+/// A bucket that was away for long may have a reign that the registry has forgotten.
+fn is_known(noted: pb::Reign, reigns: &[pb::Reign]) -> bool {
+    let is_forgotten =
+        reigns.len() >= tiers::REIGNS_MAX && reigns.iter().all(|reign| noted.noted_at < reign.began_at);
+    is_forgotten
+        || reigns.iter().any(|reign| reign.began_at == noted.began_at && reign.noted_at >= noted.noted_at)
 }
 
 /// The object `conflict`, after two clusters have written one block. It stops both, because an image of a disk has the birthmarks too.
@@ -68,6 +88,25 @@ mod tests {
         match decide(owner, &ours.iter().copied().collect()) {
             Ownership::Claim(text) => text,
             other => panic!("{other:?}"),
+        }
+    }
+
+    fn decide(owner: Option<&str>, ours: &BTreeSet<u64>) -> Ownership {
+        super::decide(owner, ours, &[])
+    }
+
+    #[test]
+    fn an_older_image_does_not_own_the_bucket() {
+        let with = |owner: Option<&str>, reigns: &[(u64, u64)]| {
+            let reigns =
+                Vec::from_iter(reigns.iter().map(|&(began_at, noted_at)| pb::Reign { began_at, noted_at }));
+            super::decide(owner, &BTreeSet::from([1]), &reigns)
+        };
+        let Ownership::Claim(text) = with(None, &[(1, 5), (10, 20)]) else { panic!("not claimed") };
+        assert_eq!(with(Some(&text), &[(1, 5), (10, 20)]), Ownership::Ours);
+        assert!(matches!(with(Some(&text), &[(10, 25), (30, 30)]), Ownership::Claim(_)));
+        for image in [&[(1, 5), (30, 30)][..], &[(10, 15), (30, 30)], &[]] {
+            assert_eq!(with(Some(&text), image), Ownership::Foreign, "{image:?}");
         }
     }
 

@@ -37,7 +37,9 @@ impl Bucket {
     pub(super) fn learn_birthmarks(&self, map: &pb::ClusterMapReply) {
         let marks = birthmarks(map);
         if !marks.is_empty() {
-            self.state.lock().birthmarks = marks;
+            let mut state = self.state.lock();
+            state.birthmarks = marks;
+            state.reigns.clone_from(&map.reigns);
         }
     }
 
@@ -83,6 +85,10 @@ impl Bucket {
                 is_foreign.then(|| FOREIGN.to_owned())
             }
             Standing::TakenOver(why) => Some(why),
+            // That is no news for the log.
+            Standing::Borrowed => {
+                Some(self.state.lock().foreign.insert(eggs_proto::backups::READ_ONLY.to_owned()).clone())
+            }
         };
         self.note_foreign(foreign);
         Ok(())
@@ -105,7 +111,8 @@ impl Bucket {
         }
         let ownership = |owner: &Option<String>| {
             let owner = owner.as_deref().filter(|text| !is_outdated(text, restores));
-            decide(owner, &self.state.lock().birthmarks)
+            let state = self.state.lock();
+            decide(owner, &state.birthmarks, &state.reigns)
         };
         if let Ownership::Claim(text) = ownership(&owner) {
             let claimed = match owner {

@@ -13,6 +13,7 @@ use eggs_blockd_core::{Identity, Owner};
 use eggs_cloud::OldVersions;
 use eggs_daemon::Secret;
 use eggs_daemon::registry::Registry;
+use eggs_proto::backups::is_read_only;
 use eggs_proto::limits::{CLASS_CLOUD, HEARTBEAT_INTERVAL, LEVEL_NEEDS, LEVEL_TIERS};
 use eggs_proto::{BlockServiceId, Time, flags, mac, pb};
 use tokio::time::sleep;
@@ -41,6 +42,7 @@ pub(super) struct Expected {
     ours: Owner,
     /// The registry had the block service when this process started.
     is_listed: bool,
+    is_borrowed: bool,
     key: Option<BucketKey>,
 }
 
@@ -51,6 +53,8 @@ pub(super) enum Standing {
     Ours { restores: u32 },
     /// A restore has taken it from this cluster; with a text for people.
     TakenOver(String),
+    /// This cluster is a read-only restore.
+    Borrowed,
 }
 
 impl Bucket {
@@ -76,7 +80,13 @@ impl Bucket {
         let identified = Box::pin(self.identify(&map, ours, secret, key.as_ref())).await;
         let identity = identified.map_err(|why| format!("{address}: {why}"))?;
         let service = identity.service;
-        self.expected.get_or_init(|| Expected { service, ours, is_listed: is_listed(&map, service), key });
+        self.expected.get_or_init(|| Expected {
+            service,
+            ours,
+            is_listed: is_listed(&map, service),
+            is_borrowed: is_read_only(&map),
+            key,
+        });
         self.registry.get_or_init(|| registry.clone());
         self.learn_birthmarks(&map);
         match self.look_at_owner().await {
@@ -107,6 +117,7 @@ impl Bucket {
         let known = buckets.clone().find(|info| info.path == path);
         let service = match known {
             Some(known) => BlockServiceId(known.id),
+            None if is_read_only(map) => identity::read(&self.objects).await?.service,
             None => self.find_or_write_identity(map, ours, bucket_key).await?,
         };
         let known = buckets.clone().find(|info| info.id == service.0);
@@ -150,7 +161,7 @@ impl Bucket {
     /// Checks that the bucket answers, is the same, and was not taken over.
     pub(super) async fn look(&self) -> Result<(), Unusable> {
         match Box::pin(self.look_at_identity()).await? {
-            Standing::Ours { .. } => Ok(()),
+            Standing::Ours { .. } | Standing::Borrowed => Ok(()),
             Standing::TakenOver(why) => Err(Unusable::Failed(why)),
         }
     }
@@ -161,11 +172,13 @@ impl Bucket {
             self.expected.get().ok_or_else(|| Unusable::Failed("it is being opened".to_owned()))?;
         let mut found = identity::read(&self.objects).await?;
         let verdict = decide(found.owner, expected.ours, expected.is_listed);
-        if found.service != expected.service || verdict == Verdict::Refuse && !found.owner.has_taken_over() {
+        let is_foreign = verdict == Verdict::Refuse && !found.owner.has_taken_over() && !expected.is_borrowed;
+        if found.service != expected.service || is_foreign {
             return Err(Unusable::Unknown);
         }
         self.learn_coding(&Coding::of(&found, expected.key.as_ref())?, expected)?;
         match verdict {
+            _ if expected.is_borrowed => return Ok(Standing::Borrowed),
             Verdict::Refuse => return Ok(Standing::TakenOver(found.owner.refusal(expected.ours.cluster))),
             Verdict::TakeOver => {
                 found.owner = expected.ours;

@@ -31,7 +31,7 @@ pub fn peek(path: &Path) -> Option<Peeked> {
     Some(Peeked { formatted_by: identity.cluster, owner, has_backup })
 }
 
-/// A locked disk of any cluster.
+/// A disk of any cluster.
 #[derive(Debug)]
 pub struct OfflineDisk {
     root: OwnedFd,
@@ -47,6 +47,18 @@ impl OfflineDisk {
     pub fn open(path: &Path) -> Result<OfflineDisk, OfflineError> {
         let root = store::open_root(path)?;
         store::lock(&root)?;
+        OfflineDisk::at(root)
+    }
+
+    /// Opens a disk that may be in use, only to read its backups.
+    ///
+    /// # Errors
+    /// As [`OfflineDisk::open`].
+    pub fn borrow(path: &Path) -> Result<OfflineDisk, OfflineError> {
+        OfflineDisk::at(store::open_root(path)?)
+    }
+
+    fn at(root: OwnedFd) -> Result<OfflineDisk, OfflineError> {
         let (identity, owner, _) = store::identity(&root)?;
         Ok(OfflineDisk { root, identity, owner: Mutex::new(owner) })
     }

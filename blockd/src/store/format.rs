@@ -181,7 +181,23 @@ pub(crate) fn replace_identity(root: &OwnedFd, identity: &[u8]) -> Result<(), Op
         rfs::renameat(root, IDENTITY_FILE_NEW, root, IDENTITY_FILE)?;
         Ok(rfs::fsync(root)?)
     };
-    replace().map_err(|source| OpenProblem::Io { what: "replace its identity file", source })
+    let replaced: io::Result<()> = replace();
+    let replaced = match replaced {
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => overwrite_identity(root, identity),
+        replaced => replaced,
+    };
+    replaced.map_err(|source| OpenProblem::Io { what: "replace its identity file", source })
+}
+
+/// For a disk without a free block. The file first gets its new length, with zeros that readers ignore. Then one sector changes.
+fn overwrite_identity(root: &OwnedFd, identity: &[u8]) -> io::Result<()> {
+    let _ = rfs::unlinkat(root, IDENTITY_FILE_NEW, AtFlags::empty());
+    let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut file = std::fs::File::from(rfs::openat(root, IDENTITY_FILE, flags, Mode::empty())?);
+    file.set_len(identity.len() as u64)?;
+    file.sync_all()?;
+    io::Write::write_all(&mut file, identity)?;
+    file.sync_all()
 }
 
 /// Makes the name of the folder durable, and those of the folders that were made with it.

@@ -28,8 +28,9 @@ mod segment;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -285,10 +286,18 @@ impl Store {
             (Err(error), _) | (_, Err(error)) if is_shortage(error) => return Err(CheckError::Blind(error)),
             _ => return lost("the directory of its segments is gone"),
         }
-        if self.read_only && !self.mounted_read_only() {
+        if self.read_only && !self.options.is_borrowed && !self.mounted_read_only() {
             return lost("it was read-only and is not any more: it is opened again");
         }
         Ok(())
+    }
+
+    /// Whether the owner of a borrowed disk has moved blocks since it was opened.
+    pub(crate) fn is_outdated(&self) -> bool {
+        let lacks_one = |there: BTreeSet<u32>| {
+            self.books.lock().index.segments().any(|(number, _)| !there.contains(&number))
+        };
+        self.options.is_borrowed && numbers(&self.segments).is_ok_and(lacks_one)
     }
 
     /// Whether its file system takes no writes now.
@@ -322,6 +331,13 @@ impl Store {
         let mut blocks: Vec<_> = self.books.lock().index.blocks().collect();
         blocks.sort_unstable_by_key(|(_, place)| (place.segment, place.offset));
         blocks
+    }
+
+    /// The first blocks with ids in this range, and their sizes.
+    pub(crate) fn blocks_in(&self, ids: Range<u64>, limit: usize) -> Vec<(BlockId, u32)> {
+        let books = self.books.lock();
+        let blocks = books.index.blocks_from(BlockId(ids.start)).take_while(|(block, _)| block.0 < ids.end);
+        blocks.take(limit).map(|(block, place)| (block, place.size)).collect()
     }
 
     /// Removes a block for good. It is no error if it is gone already (BL-5).

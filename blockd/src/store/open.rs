@@ -62,6 +62,8 @@ pub struct Options {
     pub progress: Progress,
     /// It takes no more blocks than this, but serves all that it has. The service gives each disk its share of the memory.
     pub blocks_max: Option<usize>,
+    /// The disk belongs to another cluster, which may be using it. It is neither locked nor changed (BK-9).
+    pub is_borrowed: bool,
 }
 
 impl Options {
@@ -84,11 +86,14 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     let root = open_root(path)?;
     let ours = || {
         let (identity, owner, bytes) = identity(&root)?;
-        check_owner(owner, cluster).map(|()| (identity, bytes))
+        let allowed = if options.is_borrowed { Ok(()) } else { check_owner(owner, cluster) };
+        allowed.map(|()| (identity, bytes))
     };
     // A disk of another cluster is not even locked. But a restore may take this one over until it is.
     ours()?;
-    lock_folder(&root)?;
+    if !options.is_borrowed {
+        lock_folder(&root)?;
+    }
     let (identity, identity_bytes) = ours()?;
     options.progress.begin(&identity);
     let segments = match rfs::openat(&root, SEGMENTS, DIRECTORY | OFlags::NOFOLLOW, Mode::empty()) {
@@ -98,7 +103,7 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     };
     let stat = rfs::fstat(&root).map_err(OpenProblem::io("look at the directory"))?;
     let space = rfs::fstatvfs(&root).map_err(OpenProblem::io("ask for free space"))?;
-    let read_only = space.f_flag.contains(rfs::StatVfsMountFlags::RDONLY);
+    let read_only = options.is_borrowed || space.f_flag.contains(rfs::StatVfsMountFlags::RDONLY);
     let share = space.f_blocks.saturating_mul(space.f_frsize) / SEGMENT_SHARE;
     let share = share.clamp(SEGMENT_BYTES_MIN, u64::from(SEGMENT_BYTES_MAX)) as u32;
     let there = numbers(&segments).map_err(OpenProblem::io("list its segments"))?;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use eggs_client::View;
 use eggs_trees::moment::created_later;
 use eggs_trees::path::quoted;
-use eggs_trees::times::{Typed, typed_duration};
+use eggs_trees::times::{self, Typed, typed_duration};
 use eggs_trees::{ClusterPath, Moment};
 
 use crate::failure::{Failure, Outcome, note_created_later};
@@ -31,7 +31,9 @@ const LOCK_UNASKED_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// For clap: how long a file is locked.
 pub fn typed_lock(text: &str) -> Result<Duration, String> {
-    Some(typed_age(text)?).filter(|&lasts| lasts <= AHEAD_MAX).ok_or_else(|| "at most 100 years".to_owned())
+    Some(typed_lifetime(text)?)
+        .filter(|&lasts| lasts <= AHEAD_MAX)
+        .ok_or_else(|| "at most 100 years".to_owned())
 }
 
 /// Refuses a lock that is too long to be made without `--yes`.
@@ -57,8 +59,30 @@ pub fn typed_of_file(text: &str) -> Result<SystemTime, String> {
     typed.of_file()
 }
 
-/// For clap: how long data is kept. A bare number gets a warning: people who type `purge --older-than 30` may mean days.
-pub fn typed_age(text: &str) -> Result<Duration, String> {
+/// For clap: how long something lasts, or the date at which it ends.
+pub fn typed_lifetime(text: &str) -> Result<Duration, String> {
+    typed_age(text).or_else(|why| {
+        let end = date(text).ok_or(why)?.of_file()?;
+        end.duration_since(SystemTime::now()).map_err(|_| format!("'{text}' is not in the future"))
+    })
+}
+
+/// For clap: how long ago, or a date.
+pub fn typed_ago(text: &str) -> Result<Moment, String> {
+    match typed_age(text) {
+        Ok(age) => Moment::parse(&times::duration_text(age)),
+        Err(_) if date(text).is_some() => Moment::parse(text),
+        Err(why) => Err(why),
+    }
+}
+
+/// `None` also for a number or duration that [`typed_age`] has refused, such as 0.
+fn date(text: &str) -> Option<Typed> {
+    Typed::parse(text).ok().filter(|_| text.parse::<f64>().is_err() && times::parse_duration(text).is_err())
+}
+
+/// A bare number gets a warning: people who type `purge --older-than 30` may mean days.
+fn typed_age(text: &str) -> Result<Duration, String> {
     let parsed = typed_duration(text)?;
     if text.parse::<f64>().is_ok() {
         warn(&format!(

@@ -65,7 +65,13 @@ fn is_ready(map: &pb::ClusterMapReply) -> bool {
     let is_left_out = |kind| {
         matches!(
             kind,
-            ExportBehind | DirectoryLost | BackupLate | BackupOverdue | BackupIncomplete | DrillFailed
+            ExportBehind
+                | DirectoryLost
+                | BackupLate
+                | BackupOverdue
+                | BackupIncomplete
+                | DrillFailed
+                | Kind::NewerBackup
         )
     };
     summarize(map).reasons.iter().all(|reason| is_left_out(reason.kind)) && GroupCounts::of(map).is_complete()

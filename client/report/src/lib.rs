@@ -14,6 +14,7 @@
 mod backup;
 pub mod disks;
 pub mod doctor;
+pub mod doubts;
 mod drain;
 mod error;
 mod health;

@@ -103,7 +103,7 @@ impl Client {
                 String::from_utf8_lossy(&path),
             ));
         }
-        let expires_at = self.now().saturating_add(lifetime);
+        let expires_at = self.date().saturating_add(lifetime);
         let kept_until = self.kept_until(&found, at).await?.filter(|until| *until < expires_at);
         let token = BASE64URL_NOPAD.encode(&random()?[..TOKEN_BYTES]);
         let link = pb::ShareLink {

@@ -9,6 +9,7 @@ use eggs_proto::lease::{AWAIT_MAX, HOLDER_BYTES_MAX, LEASE_MAX, LEASE_MIN};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
+pub(crate) use eggs_wire::boot_time;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -49,15 +50,6 @@ struct Standing {
     tenure: Option<Tenure>,
     /// The `not_after` of each publication that is not answered, and may still happen.
     unanswered: Vec<Time>,
-}
-
-/// The time since this host was started, including the time that it slept.
-pub(crate) fn boot_time() -> Duration {
-    let mut time = libc::timespec::default();
-    // SAFETY: the call only writes to `time`.
-    let result = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
-    assert_eq!(result, 0, "Linux has CLOCK_BOOTTIME");
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 pub(crate) fn lifetime_ms(lifetime: Duration) -> Result<u32> {

@@ -20,6 +20,7 @@ pub(crate) struct Map {
     away: BTreeMap<u64, String>,
     /// The addresses of all hosts that serve each bucket.
     bucket_hosts: BTreeMap<u64, Vec<String>>,
+    pub calendar: pb::Calendar,
     /// Whether the cluster has switched to [`LEVEL_PAST`]: all shards and the coordinator do what is new there.
     pub has_level_past: bool,
     /// The same for [`LEVEL_PLACEHOLDERS`].
@@ -70,6 +71,7 @@ impl Map {
             away: away.map(|info| (info.id, format!("{}:{}", info.host, info.path))).collect(),
             services,
             bucket_hosts: bucket_hosts.collect(),
+            calendar: reply.calendar.clone().unwrap_or_default(),
             has_level_past,
             has_level_placeholders,
             has_level_needs: reply.level >= LEVEL_NEEDS,

@@ -168,7 +168,7 @@ impl Client {
     /// `Invalid`: `until` is missing or has passed, or some host is not upgraded.
     pub async fn create_locked_snapshot(&self, snapshot: Snapshot) -> Result<ListedSnapshot> {
         self.check_has_locks().await?;
-        let Some(until) = snapshot.until.filter(|&until| until > self.now()) else {
+        let Some(until) = snapshot.until.filter(|&until| until > self.date()) else {
             return Err(ClientError::Invalid("a locked snapshot needs an end in the future".to_owned()));
         };
         self.put_snapshot(snapshot, until).await.map(ListedSnapshot::from_wire)
@@ -308,7 +308,20 @@ impl Client {
 
     /// Pauses or continues collection. Needs [`crate::Options::secret`].
     pub async fn pause_collection(&self, paused: bool) -> Result<()> {
-        self.shared.tell_registry(registry_request::Op::PauseCollection(pb::PauseCollection { paused })).await
+        self.shared
+            .tell_registry(registry_request::Op::PauseCollection(pb::PauseCollection {
+                paused,
+                trusts_clock: false,
+            }))
+            .await
+    }
+
+    /// Declares the hosts' clocks right, so that the cluster follows them after a leap. If they are ahead, locks and history end
+    /// early. Needs [`crate::Options::secret`].
+    pub async fn trust_clock(&self) -> Result<()> {
+        // A registry of 0.4.0 takes this for a pause, which destroys nothing.
+        let op = pb::PauseCollection { paused: true, trusts_clock: true };
+        self.shared.tell_registry(registry_request::Op::PauseCollection(op)).await
     }
 
     /// Keeps files from being collected for the next hour, also if they have lost their names. Readers of this library

@@ -183,7 +183,7 @@ impl PurgeCheck<'_> {
             let mut version = self.keepers.version(self.upkeep, directory, entry, older).await?;
             version.other_links = other_links;
             self.locate_published(&mut version).await?;
-            if let Some(reason) = version.spared_from(Destroyer::Purge, self.upkeep.client.now()) {
+            if let Some(reason) = version.spared_from(Destroyer::Purge, self.upkeep.client.date()) {
                 let need = reason.need().name().to_owned();
                 let message = self.message(&version, &reason, commands).await;
                 spared.push(pb::Spared { entry: Some(version.name.entry), need, message });
@@ -307,7 +307,7 @@ impl PurgeCheck<'_> {
             }
             Reason::InUse(_) => "a program has it open",
             Reason::ObjectLock(state) => {
-                let lock = state.lock_text(self.upkeep.client.now());
+                let lock = state.lock_text(self.upkeep.client.date());
                 return lock.unwrap_or_else(|| "the file was locked until just now".to_owned());
             }
         };

@@ -200,7 +200,7 @@ impl Upkeep {
         let (mut page, mut shard, mut known, mut suspects) =
             (String::new(), None, BTreeSet::new(), Vec::new());
         loop {
-            let listed = self.list_objects(bucket, page).await?;
+            let listed = self.list_blocks(bucket, &[], page).await?;
             for object in listed.objects {
                 let Some(block) = u64::from_str_radix(&object.name, 16)
                     .ok()
@@ -248,14 +248,26 @@ impl Upkeep {
         Ok(())
     }
 
-    async fn list_objects(&self, bucket: BlockServiceId, page: String) -> Result<pb::ListObjectsReply> {
+    /// A page of the objects of a bucket, or of the blocks in these `ranges` on a disk.
+    #[doc(hidden)]
+    pub async fn list_blocks(
+        &self,
+        service: BlockServiceId,
+        ranges: &[pb::BlockIdRange],
+        page: String,
+    ) -> Result<pb::ListObjectsReply> {
         let shared = &self.client.shared;
         let peer = shared
             .map()
-            .service(bucket)
+            .service(service)
             .cloned()
-            .ok_or_else(|| unreachable(format!("{bucket} is not in the cluster map")))?;
-        let request = pb::ListObjectsRequest { header: Some(shared.header()), block_service: bucket.0, page };
+            .ok_or_else(|| unreachable(format!("{service} is not in the cluster map")))?;
+        let request = pb::ListObjectsRequest {
+            header: Some(shared.header()),
+            block_service: service.0,
+            page,
+            ranges: ranges.to_vec(),
+        };
         let reply = blocks::client(peer.bulk)
             .list(request)
             .await

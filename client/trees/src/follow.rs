@@ -14,6 +14,7 @@ mod moves;
 mod record;
 mod replica;
 mod source;
+mod stopped;
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -214,15 +215,19 @@ impl Follower {
             let began = present(&self.trees.client).await?;
             let mut record = self.claim(source, replica, began).await?;
             let complete = record.complete().filter(|complete| complete.leads_to(&settled, replica.inode()));
-            let (moves, synced) = {
+            let copied = {
                 let mut work = pin!(self.copy_changes(source, &settled, replica, complete));
                 loop {
                     tokio::select! {
-                        done = &mut work => break done?,
+                        done = &mut work => break done,
                         () = tokio::time::sleep(CLAIMED_EVERY) => record.claim().await?,
                     }
                 }
             };
+            if copied.as_ref().is_err_and(|error| error.kind() == ErrorKind::Incomplete) {
+                self.keep_incomplete(replica, &mut record, settled.at).await?;
+            }
+            let (moves, synced) = copied?;
             let ended = present(&self.trees.client).await?;
             let (snapshot, is_changed) = replica.keep_state(settled.at).await?;
             record.finish(Complete::new(&settled, replica.inode(), began..ended)).await?;
@@ -233,6 +238,20 @@ impl Follower {
             self.reported.clear();
             Ok(Round { at: settled.at, snapshot, is_changed, moved: moves.count, synced })
         })
+    }
+
+    /// People who fail over go back to the newest snapshot, so that must have the files that did arrive.
+    async fn keep_incomplete(&self, replica: &Replica, record: &mut Record, at: Time) -> Result {
+        let (snapshot, is_new) = replica.keep_state(at).await?;
+        replica.remove_older_snapshots().await?;
+        record.note_problem("some files cannot be copied, and the follower's log names them").await?;
+        if is_new {
+            let what = format!(
+                "snapshot {snapshot} lacks the files that were just named, and still has those that the source has removed"
+            );
+            Run::new(&self.trees).report(Event::Skipped(&Error::refused(&replica.path, what)))?;
+        }
+        Ok(())
     }
 
     async fn check_not_emptied(&self, source: &Client, settled: &Settled, replica: &Replica) -> Result {
@@ -248,10 +267,10 @@ impl Follower {
 
     /// Makes sure that the destination may be replaced, and records that the changes which follow are ours.
     async fn claim(&mut self, source: &Client, replica: &Replica, now: Time) -> Result<Record> {
-        let mut record =
-            Record::read(&self.trees.client, replica.directory(), source.cluster_id(), &self.from).await?;
+        let mut record = Record::read(&self.trees.client, replica.directory(), source, &self.from).await?;
         if let Some(doubt) = replica.doubt(&record, now).await? {
             if !self.is_confirmed {
+                record.note_problem(&doubt).await?;
                 return Err(Error::refused(&replica.path, doubt).with_hint(Hint::ConfirmFollow));
             }
             replica.keep_former_state(now).await?;

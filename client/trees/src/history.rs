@@ -114,7 +114,7 @@ impl History {
         };
         let is_newest = std::mem::take(&mut self.is_at_newest);
         let can_undelete = version.owned && self.is_free && (is_newest || !version.target.is_directory());
-        let object = ObjectVersion::new(self.id_of(&version), version.entry.state(), self.client.now());
+        let object = ObjectVersion::new(self.id_of(&version), version.entry.state(), self.client.date());
         Ok(Some(Revision { version, earlier, can_undelete, object }))
     }
 

@@ -89,7 +89,7 @@ async fn object_version(
     let version = reached.filter(|reached| reached.inode == file.inode).and_then(|reached| reached.version());
     Ok(version.map(|version| {
         let id = directory.versioned().map(|_| version.id);
-        ObjectVersion::new(id, version.state(), view.client().now())
+        ObjectVersion::new(id, version.state(), view.client().date())
     }))
 }
 

@@ -50,12 +50,13 @@ impl Moment {
 
     /// An instant that is not in the future. `paths` say which snapshot a name means.
     pub async fn past(&self, client: &Client, paths: &[ClusterPath]) -> Result<Time> {
-        self.read(client, paths, Typed::past, |instant| instant).await
+        self.read(client, paths, Typed::past_in, |instant| instant).await
     }
 
     /// The same for the end of a period, which may be in the future.
     pub async fn limit(&self, client: &Client, paths: &[ClusterPath]) -> Result<Time> {
-        self.read(client, paths, Typed::limit, |instant| instant).await
+        self.read(client, paths, |time, client| time.in_cluster(client, Typed::limit), |instant| instant)
+            .await
     }
 
     /// The same for a time that a file may have, also before 1970.
@@ -67,7 +68,7 @@ impl Moment {
         &self,
         client: &Client,
         paths: &[ClusterPath],
-        of_time: fn(&Typed, Time) -> Result<T, String>,
+        of_time: fn(&Typed, &Client) -> Result<T, String>,
         of_instant: fn(Time) -> T,
     ) -> Result<T> {
         let time = match &self.time {
@@ -76,7 +77,7 @@ impl Moment {
         };
         // The answer of a shard brings the cluster's time up to date, so that changes of a moment ago are before it.
         client.resolve("/").await.about("/")?;
-        of_time(time, client.now()).map_err(Error::invalid)
+        of_time(time, client).map_err(Error::invalid)
     }
 
     /// The instant of the snapshot that the text names. `why` says why the text is not a time.

@@ -15,6 +15,8 @@ use eggs_proto::policy::{self, class_name, layout_name};
 use eggs_proto::retention::{self, ALL_TIME, ALL_VERSIONS, Lifetime, Word};
 use eggs_proto::tiers::NEVER;
 
+use crate::times::{duration_text, parse_duration};
+
 /// All kinds, with their names.
 pub(crate) const KINDS: [(&str, PolicyKind); 4] = [
     ("snapshot", PolicyKind::PolicySnapshot),
@@ -96,7 +98,7 @@ fn lifetime_ns(word: Lifetime, text: &str) -> Result<u64, String> {
         return Ok(named_ns);
     }
     let wrong = || format!("{}: '{text}': {named} or a time is expected, as in 30d or 12h", word.name());
-    let time = humantime::parse_duration(text).map_err(|_| wrong())?;
+    let time = parse_duration(text).map_err(|_| wrong())?;
     if word == Lifetime::Expire && time.is_zero() {
         // People may take it for "off".
         return Err("expire: 0 would delete every file at once; use never, or a time".to_owned());
@@ -110,7 +112,7 @@ fn lifetime_ns(word: Lifetime, text: &str) -> Result<u64, String> {
 /// The text of a value of such a word.
 pub(crate) fn lifetime_text(word: Lifetime, ns: u64) -> String {
     let (named_ns, named) = word.named_value();
-    if ns == named_ns { named.to_owned() } else { time_text(Duration::from_nanos(ns)) }
+    if ns == named_ns { named.to_owned() } else { duration_text(Duration::from_nanos(ns)) }
 }
 
 /// The word of this name, with any value.
@@ -120,7 +122,7 @@ pub(crate) fn tier_word(name: &str) -> Option<Tiers> {
 }
 
 fn tiers(name: &str, text: &str) -> Result<Tiers, String> {
-    let age = |never: &str| match humantime::parse_duration(text) {
+    let age = |never: &str| match parse_duration(text) {
         Ok(age) => Ok(Some(u64::try_from(age.as_nanos()).unwrap_or(NEVER))),
         Err(_) if text == never => Ok(Some(NEVER)),
         Err(_) => Err(format!("{name}: '{text}': {never} or a time is expected, as in 1h or 30d")),
@@ -138,7 +140,7 @@ fn tiers(name: &str, text: &str) -> Result<Tiers, String> {
 /// The names of the three words, and the texts of those that are set.
 pub(crate) fn tier_texts(Tiers { cloud_ns, local_ns, spill }: Tiers) -> [(&'static str, Option<String>); 3] {
     let age = |age: Option<u64>, never: &str| {
-        age.map(|age| if age == NEVER { never.to_owned() } else { time_text(Duration::from_nanos(age)) })
+        age.map(|age| if age == NEVER { never.to_owned() } else { duration_text(Duration::from_nanos(age)) })
     };
     let spill = spill.map(|spill| if spill { "CLOUD" } else { "off" }.to_owned());
     [("cloud", age(cloud_ns, "never")), ("local", age(local_ns, "all")), ("spill", spill)]
@@ -165,7 +167,7 @@ fn kept(word: Word, text: &str) -> Result<Kept, String> {
     match word {
         Word::Keep if text == "all" => kept.keep_ns = Some(ALL_TIME),
         Word::Keep => {
-            let time = humantime::parse_duration(text)
+            let time = parse_duration(text)
                 .map_err(|_| format!("keep: '{text}': all or a time is expected, as in 30d or 12h"))?;
             kept.keep_ns = Some(u64::try_from(time.as_nanos()).unwrap_or(ALL_TIME));
         }
@@ -187,7 +189,7 @@ pub(crate) fn word_text(policies: &Policies, word: Word) -> Option<String> {
 pub(crate) fn value_text(word: Word, value: u64) -> String {
     match word {
         Word::Keep | Word::Versions if value == word.unsaid() => "all".to_owned(),
-        Word::Keep => time_text(Duration::from_nanos(value)),
+        Word::Keep => duration_text(Duration::from_nanos(value)),
         Word::Versions | Word::Daily | Word::Weekly => value.to_string(),
     }
 }
@@ -272,7 +274,7 @@ fn snapshot(text: &str) -> Result<SnapshotPolicy, String> {
         if let Some(versions) = rule.strip_suffix('v') {
             policy.keep_versions = Some(versions.parse().map_err(|_| wrong())?);
         } else {
-            let keep = humantime::parse_duration(rule).map_err(|_| wrong())?;
+            let keep = parse_duration(rule).map_err(|_| wrong())?;
             policy.keep_ns = Some(u64::try_from(keep.as_nanos()).map_err(|_| wrong())?);
         }
     }
@@ -321,21 +323,10 @@ pub(crate) fn snapshot_of(policies: &Policies) -> Option<SnapshotPolicy> {
 }
 
 fn snapshot_text(policy: &SnapshotPolicy) -> String {
-    let keep = policy.keep_ns.map(|keep| time_text(Duration::from_nanos(keep)));
+    let keep = policy.keep_ns.map(|keep| duration_text(Duration::from_nanos(keep)));
     let versions = policy.keep_versions.map(|versions| format!("{versions}v"));
     let rules: Vec<String> = keep.into_iter().chain(versions).collect();
     if rules.is_empty() { "all".to_owned() } else { rules.join(",") }
-}
-
-/// As people type it: `30d`; humantime would make months of it.
-fn time_text(time: Duration) -> String {
-    const UNITS: [(u64, &str); 4] = [(86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];
-    let seconds = time.as_secs();
-    let unit = UNITS.iter().find(|(unit, _)| seconds > 0 && seconds.is_multiple_of(*unit));
-    match unit.filter(|_| time.subsec_nanos() == 0) {
-        Some((unit, name)) => format!("{}{name}", seconds / unit),
-        None => humantime::format_duration(time).to_string().replace(' ', ""),
-    }
 }
 
 fn size_text(bytes: u32) -> String {

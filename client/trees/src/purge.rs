@@ -113,9 +113,7 @@ impl Trees {
 async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &mut Purged) -> Result {
     let living = unless_missing(run.client().stat(path).await).about(path)?;
     // The answer of the path's shard has just brought the cluster's time up to date.
-    let ago = |age: Duration| {
-        Time(run.client().now().0.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX)))
-    };
+    let ago = |age: Duration| run.client().instant_at(run.client().date().saturating_sub(age));
     let visitor = Arc::new(PurgeTree {
         run: run.clone(),
         began: Instant::now(),

@@ -71,6 +71,7 @@ impl Trees {
     ) -> BoxFuture<'a, Result<ListedSnapshot>> {
         Box::pin(async move {
             let new = self.new_snapshot(name, path, options).await?;
+            self.client.sure_date().await.about(path)?;
             self.client.create_locked_snapshot(new).await.about(path)
         })
     }
@@ -99,7 +100,7 @@ impl Trees {
             directory: directory.inode(),
             // The answer of a shard has just brought the cluster's time up to date, so a snapshot of now has all earlier changes.
             instant: options.at,
-            until: options.lifetime.map(|lifetime| client.now().saturating_add(lifetime)),
+            until: options.lifetime.map(|lifetime| client.date().saturating_add(lifetime)),
             made_by: match (&options.made_by, client.login()) {
                 (Some(name), _) => name.clone(),
                 (None, Some(login)) => login.name.clone(),

@@ -7,9 +7,10 @@ mod zone;
 
 use std::time::{Duration, SystemTime};
 
+use eggs_client::Client;
 use eggs_proto::Time;
 use eggs_proto::limits::CLOCK_OFFSET_MAX;
-use eggs_proto::text::short_duration;
+use eggs_proto::text::{period, short_duration};
 use jiff::Timestamp;
 use jiff::civil::{self, Date, DateTime, Weekday};
 use jiff::fmt::temporal::Pieces;
@@ -93,6 +94,30 @@ impl Typed {
         self.instant(now, &TimeZone::system())
     }
 
+    /// The instant that `read` finds in the cluster of `client`, whose instants may be ahead of the [dates](Client::date).
+    pub(crate) fn in_cluster(
+        &self,
+        client: &Client,
+        read: fn(&Typed, Time) -> Result<Time, String>,
+    ) -> Result<Time, String> {
+        let now = client.now();
+        let as_instant = read(self, now)?;
+        // Commands print instants with all their digits, to be typed again.
+        let is_printed = matches!(self.form, Form::Exact(at) if at.subsec_nanosecond() != 0);
+        let is_dated = client.instant_at(client.date_of(as_instant)).since(as_instant) > CLOCK_OFFSET_MAX;
+        if is_printed && (!is_dated || as_instant > client.date_of(now))
+            || self.form == Form::Ago(Duration::ZERO)
+        {
+            return Ok(as_instant);
+        }
+        Ok(client.instant_at(read(self, client.date_of(now))?))
+    }
+
+    /// As [`Typed::past`], in the cluster of `client`.
+    pub fn past_in(&self, client: &Client) -> Result<Time, String> {
+        self.in_cluster(client, Typed::past)
+    }
+
     /// A time that a file may have, also before 1970. It counts by this machine's clock.
     pub fn of_file(&self) -> Result<SystemTime, String> {
         Ok(self.timestamp(Timestamp::now(), &TimeZone::system())?.into())
@@ -169,7 +194,7 @@ fn without_zone(text: &str) -> Option<Form> {
         return since_1970(seconds).map(Form::Exact);
     }
     let before = text.strip_suffix("ago").unwrap_or(text).trim();
-    humantime::parse_duration(before).map(Form::Ago).ok().or_else(|| text.parse().map(Form::Exact).ok())
+    parse_duration(before).map(Form::Ago).ok().or_else(|| text.parse().map(Form::Exact).ok())
 }
 
 /// A day, and perhaps a time of it, without a zone.
@@ -207,11 +232,43 @@ pub fn now() -> Time {
     Time(u64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(0))
 }
 
+/// Parses numbers with units, as in `2h 30min` or `6mo`. `m` is minutes.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let words = text.as_bytes().chunk_by(|one, next| one.is_ascii_alphabetic() == next.is_ascii_alphabetic());
+    let known = words.flat_map(|word| if matches!(word, b"mo" | b"mos") { b"months" } else { word });
+    let text = Vec::from_iter(known.copied());
+    humantime::parse_duration(&String::from_utf8_lossy(&text)).map_err(|error| error.to_string())
+}
+
+/// A duration as [`parse_duration`] reads it back, in one unit if there is one: `30d`, `6mo`, `1y`.
+pub fn duration_text(time: Duration) -> String {
+    const UNITS: [(u64, &str); 6] =
+        [(31_557_600, "y"), (2_630_016, "mo"), (86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];
+    let seconds = time.as_secs();
+    let unit = UNITS.iter().find(|(unit, _)| seconds > 0 && seconds.is_multiple_of(*unit));
+    match unit.filter(|_| time.subsec_nanos() == 0) {
+        Some((unit, name)) => format!("{}{name}", seconds / unit),
+        None => humantime::format_duration(time).to_string().replace(' ', ""),
+    }
+}
+
+/// A time at which something is destroyed, so that nobody can misread it: `14:02 today (6 minutes ago)`.
+pub fn in_words(time: Time, now: Time) -> String {
+    in_words_at(time, now, &TimeZone::system())
+}
+
+fn in_words_at(time: Time, now: Time, zone: &TimeZone) -> String {
+    let [then, today] = [time, now].map(|time| zone.to_datetime(timestamp(time)));
+    let when = then.strftime(if then.date() == today.date() { "%H:%M today" } else { "%Y-%m-%d %H:%M" });
+    let distance = period(time.0.abs_diff(now.0).saturating_add(500_000_000) / 1_000_000_000);
+    if time > now { format!("{when} (in {distance})") } else { format!("{when} ({distance} ago)") }
+}
+
 /// Parses a duration with its unit, as in `30s` or `500ms`. A bare number is seconds.
 pub fn typed_duration(text: &str) -> Result<Duration, String> {
     let parsed = match text.parse::<f64>() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())?,
-        Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string())?,
+        Err(_) => parse_duration(text)?,
     };
     if parsed.is_zero() {
         return Err("must be more than zero".to_owned());
@@ -277,6 +334,20 @@ mod tests {
 
     fn read(text: &str) -> Result<Time, String> {
         Typed::parse(text)?.instant(NOW, &TimeZone::UTC)
+    }
+
+    #[test]
+    fn minutes_and_months_are_read_and_said_apart() {
+        for (typed, printed, said) in [
+            ("6m", "6m", "07:54 today (6 minutes ago)"),
+            ("6mo", "6mo", "2026-07-16 16:38 (6 months ago)"),
+            ("6 months", "6mo", "2026-07-16 16:38 (6 months ago)"),
+            ("1y", "1y", "2026-01-15 02:00 (1 year ago)"),
+        ] {
+            let (age, now) = (parse_duration(typed).unwrap(), Time(1_800_000_000_000_000_000));
+            assert_eq!(duration_text(age), printed);
+            assert_eq!(in_words_at(now.saturating_sub(age), now, &TimeZone::UTC), said);
+        }
     }
 
     #[test]

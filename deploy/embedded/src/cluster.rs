@@ -12,6 +12,7 @@ use eggs_daemon::registry::Registry;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret, descriptors, metrics, server};
 use eggs_proto::limits::REPLICAS;
 use eggs_proto::{BlockServiceId, ClusterId, pb};
+use eggs_shuckle_core::{Kind, findings};
 use futures_util::future::{join_all, select_all};
 use tokio::net::TcpListener;
 
@@ -22,7 +23,7 @@ use crate::hosts::Hosts;
 use crate::layout::Layout;
 use crate::manifest::DISKS_MAX;
 use crate::named::{DiskPath, Named, State};
-use crate::{copies, loss, mend, plan};
+use crate::{copies, loss, mend, mishaps, plan};
 
 /// All of it must be serving by then, counted from when the shards are checked.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
@@ -126,6 +127,9 @@ impl Cluster {
                 (DataDirectory::open(&data, "embedded")?, listeners, layout)
             };
             layout.check(directory.cluster())?;
+            if let Some(cluster) = directory.cluster() {
+                mishaps::refuse_older(&layout, cluster)?;
+            }
             if let Some(bytes) = more.metadata_memory {
                 eggs_consensus::set_memory(bytes / u64::from(layout.hosts.max(1)));
             }
@@ -363,6 +367,15 @@ impl Cluster {
             _ => None,
         };
         self.common.layout.named.values().filter_map(line).collect()
+    }
+
+    /// One line for people about each reason why it destroys nothing until an admin has looked.
+    pub async fn doubts(&self) -> Vec<String> {
+        let found = self.map(NOTE_MAX).await.map(|map| findings::of(&map)).unwrap_or_default();
+        let doubts = found
+            .into_iter()
+            .filter(|finding| matches!(finding.kind, Kind::ClockLeap | Kind::Copy | Kind::NewerBackup));
+        doubts.map(|finding| finding.text).collect()
     }
 
     /// The web dashboard.

@@ -53,7 +53,7 @@ impl Hosts {
             snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND,
             disks: self.more.index.limit(self.layout.disks_of(host), self.layout.disks),
             buckets: self.more.buckets.clone(),
-            janitor: self.janitor.clone(),
+            janitor: self.janitor.clone().filter(|_| !self.layout.is_read_only),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use eggs_blockd::store::Options;
 use eggs_blockd::{DiskConfig, Vacant};
 use eggs_daemon::DataDirectory;
 use eggs_daemon::directory::{DirectoryError, Problem};
@@ -35,6 +36,8 @@ pub(crate) struct Layout {
     pub complete: bool,
     /// `eggsctl restore` has made it.
     pub is_restored: bool,
+    /// As in [`Manifest`].
+    pub is_read_only: bool,
 }
 
 impl Layout {
@@ -49,6 +52,7 @@ impl Layout {
             free: BTreeSet::new(),
             complete: false,
             is_restored: false,
+            is_read_only: false,
         }
     }
 
@@ -68,6 +72,7 @@ impl Layout {
             free: manifest.free.clone(),
             complete: true,
             is_restored: manifest.restored,
+            is_read_only: manifest.read_only,
             ..Layout::new(data, manifest.hosts)
         }
     }
@@ -84,7 +89,9 @@ impl Layout {
         };
         free.extend((0..self.disks).filter(|&n| self.is_retired(n)));
         let rows = self.named.iter().map(row).collect();
-        Manifest::new(self.hosts, self.disks).with_free(free).with_named(rows, self.is_restored)
+        let manifest =
+            Manifest::new(self.hosts, self.disks).with_free(free).with_named(rows, self.is_restored);
+        Manifest { read_only: self.is_read_only, ..manifest }
     }
 
     /// Where the hosts are if there are several, however many.
@@ -110,7 +117,10 @@ impl Layout {
             storage_class: self.named.get(&n).map_or(CLASS_FLASH, |named| named.class),
             failure_domain: self.domain(n),
             vacant: if self.is_new(n) { Vacant::Format } else { Vacant::Lost },
-            options: Default::default(),
+            options: Options {
+                is_borrowed: self.is_read_only && self.named.contains_key(&n),
+                ..Options::default()
+            },
         };
         let own = (0..self.disks).filter(|n| n % self.hosts as usize == host as usize);
         own.filter(|&n| !self.is_retired(n)).map(disk).collect()

@@ -41,6 +41,7 @@ mod loss;
 mod manifest;
 mod mend;
 mod metadata_only;
+mod mishaps;
 mod named;
 mod one_host;
 mod plan;
@@ -59,7 +60,11 @@ pub use last_host::{Fates, LastHost, LastHostError};
 pub use locate::{data_of, default_data, load_secret};
 pub use manifest::DISKS_MAX;
 pub use metadata_only::MetadataOnly;
+#[doc(hidden)]
+pub use mishaps::is_older_than;
 pub use named::DiskPath;
 pub use one_host::HostSettings;
 pub use process::{PidFile, Running, StopError};
+#[doc(hidden)]
+pub use restored::write_read_only;
 pub use restored::write_restored;

@@ -154,6 +154,6 @@ fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
 }
 
 /// For a shell.
-fn word(path: &Path) -> String {
+pub(crate) fn word(path: &Path) -> String {
     quoted(path.as_os_str().as_encoded_bytes())
 }

@@ -44,6 +44,9 @@ pub(crate) struct Manifest {
     /// `eggsctl restore` has made the cluster, so disks of an earlier one may be its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) restored: bool,
+    /// The restore was read-only, so the named disks belong to another cluster. Programs before 0.5.0 refuse this key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) read_only: bool,
     /// How many rows follow, so that a file that was cut short is noticed. Only in [`FORMAT_NAMED`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) named: Option<usize>,
@@ -74,7 +77,17 @@ struct Version {
 impl Manifest {
     pub(crate) fn new(hosts: u32, disks: usize) -> Self {
         let (free, rows) = (BTreeSet::new(), Vec::new());
-        Manifest { format: FORMAT, hosts, replicas: hosts, disks, free, restored: false, named: None, rows }
+        Manifest {
+            format: FORMAT,
+            hosts,
+            replicas: hosts,
+            disks,
+            free,
+            restored: false,
+            read_only: false,
+            named: None,
+            rows,
+        }
     }
 
     #[must_use]

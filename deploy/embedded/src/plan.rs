@@ -11,7 +11,7 @@ use crate::layout::Layout;
 use crate::manifest::{Manifest, disks_default};
 use crate::named::{Given, Named, Naming, State, is_foreign};
 use crate::survey::{resolve, survey};
-use crate::{locate, loss};
+use crate::{locate, loss, mishaps};
 
 impl Layout {
     /// Changes nothing. `cluster`: that of the directory, if it has one.
@@ -30,16 +30,23 @@ impl Layout {
         if let Some(asked) = config.replicas.filter(|&asked| asked != layout.hosts) {
             return Err(StartError::OtherReplicas { path: data.to_owned(), held: layout.hosts, asked });
         }
+        if layout.is_read_only && !(more.disks.is_empty() && more.replaced.is_empty()) {
+            return Err(refused(
+                data,
+                "a read-only restore has the disks that it was given, and takes no others",
+            ));
+        }
         if more.disks.is_empty() {
             layout.count_folders(config.disks)?;
         } else {
             layout.drop_unmade_folders();
         }
-        let sites = survey(&Vec::from_iter((0..layout.disks).map(|n| layout.place(n))));
+        let mut sites = survey(&Vec::from_iter((0..layout.disks).map(|n| layout.place(n))));
         let given = survey(&absolute_paths(more)).into_iter().zip(&more.disks);
         let given = Vec::from_iter(given.map(|(site, disk)| Given { site, class: disk.storage_class }));
-        if let Some(cluster) = cluster {
+        if let Some(cluster) = cluster.filter(|_| !layout.is_read_only) {
             loss::refuse_taken_over(&layout, cluster, &sites)?;
+            mishaps::leave_original(data, cluster, &mut sites, &given)?;
         }
         let (_, real) = resolve(data);
         Naming { layout: &mut layout, sites, data: real, cluster, replaced: &more.replaced }.apply(&given)?;
@@ -98,6 +105,9 @@ impl Layout {
 
     /// Lets each named disk say where its data directory is.
     pub fn leave_notes(&self) {
+        if self.is_read_only {
+            return;
+        }
         let there =
             self.named.values().filter(|named| matches!(named.state, State::Present | State::Foreign));
         locate::leave_notes(&Vec::from_iter(there.map(|named| named.path.clone())), &self.data);

@@ -19,8 +19,21 @@ use crate::{copies, grown};
 /// # Errors
 /// If one of `disks` is no disk, if they are too many, or if `data` cannot be written.
 pub fn write_restored(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Result<(), StartError> {
-    let data = absolute(data);
-    let mut layout = Layout::new(&data, 1);
+    write(Layout::new(&absolute(data), 1), cluster, disks)
+}
+
+/// The same for a cluster that only reads `disks`.
+///
+/// # Errors
+/// As [`write_restored`].
+pub fn write_read_only(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Result<(), StartError> {
+    let mut layout = Layout::new(&absolute(data), 1);
+    layout.is_read_only = true;
+    write(layout, cluster, disks)
+}
+
+fn write(mut layout: Layout, cluster: ClusterId, disks: &[PathBuf]) -> Result<(), StartError> {
+    let data = layout.data.clone();
     layout.is_restored = true;
     let folders = Vec::from_iter((0..DISKS_MAX).map(|n| resolve(&layout.place(n)).1));
     let mut others = Vec::new();

@@ -33,16 +33,20 @@ pub(crate) fn lost(layout: &Layout) -> Option<Lost> {
 /// The stores that have a log, and no `FORMAT` that says whose it is.
 pub(crate) fn unlabelled(layout: &Layout) -> Vec<PathBuf> {
     let all = (0..layout.hosts).flat_map(|host| PARTS.map(|part| (layout.folder(host).join(part), part)));
-    all.filter(|(path, part)| has_contents(path) && loss(path, part).is_some())
-        .map(|(path, _)| path)
-        .collect()
+    all.filter(|(path, part)| {
+        has_contents(path)
+            && !matches!(DataDirectory::peek_store(path, part), Ok(Some(_)))
+            && loss(path, part).is_some()
+    })
+    .map(|(path, _)| path)
+    .collect()
 }
 
 /// For people: what a store lacks. One that is of another kind or version, or of another user, is refused when it is opened.
 fn loss(path: &Path, part: &str) -> Option<String> {
     let shown = path.display();
     match DataDirectory::peek_store(path, part).map_err(|error| error.problem) {
-        Ok(Some(_)) => (!has_contents(path)).then(|| format!("{shown}/log is missing")),
+        Ok(Some(_)) => (!path.join("log").exists()).then(|| format!("{shown}/log is missing")),
         Ok(None) if !path.exists() => Some(format!("{shown} is missing")),
         Ok(None) | Err(Problem::Foreign { .. }) => Some(format!("{shown}/FORMAT is missing")),
         Err(Problem::Damaged | Problem::NotOurs) => Some(format!("{shown}/FORMAT is damaged")),

@@ -140,7 +140,7 @@ async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time
     let now = caller.client.now();
     time.limit(now).map_err(|why| s3_error!(NoSuchBucket, "{why}"))?;
     // The usual message suggests forms that a bucket's name cannot have.
-    time.past(now).map_err(|_| s3_error!(NoSuchBucket, "{snapshot} is in the future"))
+    time.past_in(&caller.client).map_err(|_| s3_error!(NoSuchBucket, "{snapshot} is in the future"))
 }
 
 /// The directory that was the root of the key at an instant, if it is another one now.

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::changes::{asked_at, registry_index, until_behind};
 use super::source::check_clocks;
 use super::state::Begun;
-use super::{INTERVAL, contents, open, scrub, snapshot};
+use super::{INTERVAL, check_if_asked, contents, open, scrub, snapshot};
 use crate::context::Context;
 
 /// The time from one cut to the next, while anything changes.
@@ -120,6 +120,7 @@ async fn round(
         }
     };
     writer.set_keep(keep(&map));
+    check_if_asked(context, id, writer, &map).await?;
     let before = writer.complete_at();
     if let Some(newest) = writer.newest().filter(|_| !before.is_unset()) {
         context.backups.found(id, newest);

@@ -23,7 +23,7 @@ pub(super) async fn until_behind(
     let mut look_at = Instant::now() + IDLE_LOOK;
     loop {
         let map = maps.borrow_and_update().clone();
-        if writer.is_behind(&map) {
+        if writer.is_behind(&map) || writer.is_stale(context) {
             return;
         }
         // The registry also logs what a backup leaves out.

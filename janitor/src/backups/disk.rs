@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::changes::{asked_at, registry_index, until_behind};
 use super::source::check_clocks;
 use super::state::Begun;
-use super::{INTERVAL, open, scrub};
+use super::{INTERVAL, check_if_asked, open, scrub};
 use crate::context::Context;
 
 /// The time from one round to the next if garbage or people wait for it.
@@ -60,6 +60,7 @@ async fn round(
         Some(writer) => writer,
         None => writer.insert(open(context, id, Keep::Newest).await?),
     };
+    check_if_asked(context, id, writer, map).await?;
     let round = Round { not_before: asked_at(map), complete_at: Time::ZERO, is_held: begun.is_held };
     let cut = writer.cut(context, round).await?;
     context.backups.end_round(id, begun, writer, cut);

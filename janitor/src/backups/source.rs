@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use eggs_backup_core::lines::Review;
 use eggs_backup_core::{BackupError, Source};
 use eggs_proto::limits::CLOCK_AHEAD_MAX;
 use eggs_proto::pb::registry_reply::Result as Answer;
@@ -29,6 +30,10 @@ impl Source for Context {
 
     fn now(&self) -> Time {
         self.client.now()
+    }
+
+    fn review(&self) -> Review {
+        Review::of(&self.map.get())
     }
 
     /// A run only needs an id that no other has, so the time will do if the system fails.

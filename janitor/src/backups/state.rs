@@ -140,6 +140,10 @@ impl Backups {
         self.state.borrow().hold.is_some()
     }
 
+    pub(super) fn disks(&self) -> BTreeSet<BlockServiceId> {
+        self.state.borrow().disks.keys().copied().collect()
+    }
+
     pub(super) fn failing_disks(&self) -> Vec<BlockServiceId> {
         let state = self.state.borrow();
         state.disks.iter().filter(|(_, progress)| progress.has_failed).map(|(&id, _)| id).collect()

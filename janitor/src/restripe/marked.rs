@@ -45,7 +45,7 @@ async fn of_shard(context: &Context, shard: ShardId) -> Result<(), ClientError> 
         let needless = marks.iter().filter(|mark| !worth.contains(&mark.file)).map(|mark| mark.file.0);
         context.upkeep.unmark(shard, needless.collect()).await?;
         for marked in &page.files {
-            if worth.contains(&InodeId(marked.file)) && context.works() && !context.are_backups_overdue() {
+            if worth.contains(&InodeId(marked.file)) && context.works() && context.may_tidy() {
                 settle(context, marked).await?;
             }
         }

@@ -959,6 +959,9 @@ pub struct LogPart {
     /// Set if the replica has applied nothing later.
     #[prost(message, optional, tag = "5")]
     pub end: ::core::option::Option<LogEnd>,
+    /// With `is_gap`: the group has never had the entry of the cursor, or has lost it.
+    #[prost(bool, tag = "610")]
+    pub lacks_cursor: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogEnd {
@@ -1028,6 +1031,16 @@ pub struct RegistryRows {
     /// HOST:PORT of the stores, each once.
     #[prost(string, repeated, tag = "6")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// As in BackupSettings; `rival_cut` is that of `newer`.
+    #[prost(fixed64, tag = "610")]
+    pub superseded_until: u64,
+    #[prost(fixed64, tag = "611")]
+    pub rival_cut: u64,
+    #[prost(message, repeated, tag = "612")]
+    pub skipped_blocks: ::prost::alloc::vec::Vec<BlockIdRange>,
+    /// When the last leaders of the registry began, the oldest first.
+    #[prost(fixed64, repeated, tag = "613")]
+    pub reigns: ::prost::alloc::vec::Vec<u64>,
 }
 /// One cut of the metadata, and the files of its place that have it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1059,6 +1072,17 @@ pub struct BackupManifest {
     pub registry: ::core::option::Option<BackupRun>,
     #[prost(bytes = "bytes", tag = "11")]
     pub registry_digest: ::prost::bytes::Bytes,
+    /// These as in RegistryRows.
+    #[prost(fixed64, tag = "610")]
+    pub superseded_until: u64,
+    #[prost(fixed64, tag = "611")]
+    pub rival_cut: u64,
+    /// When its writer last began afresh.
+    #[prost(fixed64, tag = "612")]
+    pub begun_at: u64,
+    /// The last of the registry's `reigns`. An older image of the registry does not know it.
+    #[prost(fixed64, tag = "613")]
+    pub reign: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupGroup {
@@ -1084,6 +1108,9 @@ pub struct BackupGroup {
     pub hash: ::prost::bytes::Bytes,
     #[prost(fixed64, tag = "9")]
     pub clock: u64,
+    /// When the place got the first entry after the base.
+    #[prost(fixed64, tag = "610")]
+    pub logged_since: u64,
 }
 /// A sequence of BackupRecords, cut into files.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1125,7 +1152,7 @@ pub struct GarbageHorizon {
     pub buckets: u64,
 }
 /// What the registry stores about backups.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupSettings {
     #[prost(message, optional, tag = "1")]
     pub bucket: ::core::option::Option<BackupBucket>,
@@ -1144,6 +1171,32 @@ pub struct BackupSettings {
     /// Set from a restore until an admin resumes collection. The janitor gives up no disk meanwhile.
     #[prost(message, optional, tag = "300")]
     pub unreviewed: ::core::option::Option<UnreviewedRestore>,
+    /// The latest backup that has changes which the cluster lacks, until an admin discards it or ends the review of a restore.
+    #[prost(message, optional, tag = "610")]
+    pub newer: ::core::option::Option<NewerBackup>,
+    /// Backups of other lines up to this cut were restored, or given up by an admin.
+    #[prost(fixed64, tag = "611")]
+    pub superseded_until: u64,
+    /// The cluster is of `restore --read-only`. Its disks and buckets belong to another one.
+    #[prost(bool, tag = "612")]
+    pub is_read_only: bool,
+    /// The ids that restores have left out. Maps do not have them.
+    #[prost(message, repeated, tag = "613")]
+    pub skipped_blocks: ::prost::alloc::vec::Vec<BlockIdRange>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NewerBackup {
+    #[prost(fixed64, tag = "1")]
+    pub block_service: u64,
+    #[prost(fixed64, tag = "2")]
+    pub cut: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BlockIdRange {
+    #[prost(fixed64, tag = "1")]
+    pub start: u64,
+    #[prost(fixed64, tag = "2")]
+    pub end: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnreviewedRestore {
@@ -1152,6 +1205,9 @@ pub struct UnreviewedRestore {
     /// The logins and access keys of the backup still work.
     #[prost(bool, tag = "2")]
     pub has_old_secret: bool,
+    /// A backup has turned up since, which is newer than all that the restore has seen. The review does not give it up.
+    #[prost(bool, tag = "610")]
+    pub has_missed_newer: bool,
 }
 /// A bucket that is a place.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1181,7 +1237,7 @@ pub struct BackupDrill {
 /// Answers backup_settings. Needs an admin.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeBackups {
-    #[prost(oneof = "change_backups::Change", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "change_backups::Change", tags = "1, 2, 3, 4, 5, 610, 611")]
     pub change: ::core::option::Option<change_backups::Change>,
 }
 /// Nested message and enum types in `ChangeBackups`.
@@ -1201,6 +1257,12 @@ pub mod change_backups {
         /// It also ends the hold.
         #[prost(message, tag = "5")]
         EndDrill(super::BackupDrill),
+        /// Level 5: sets `newer`.
+        #[prost(message, tag = "610")]
+        NoteNewer(super::NewerBackup),
+        /// Level 5: gives up `newer`, unless its cut is after this one.
+        #[prost(fixed64, tag = "611")]
+        DiscardNewer(u64),
     }
 }
 /// What the chosen janitor reports.
@@ -6152,6 +6214,95 @@ pub mod crossdir_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// What the registry has seen. `eggs_proto::doubt` has the rules.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Doubts {
+    /// Most hosts' clocks have leapt this far, and the cluster has not followed. Rounded to minutes, as the next two.
+    #[prost(sint64, tag = "1")]
+    pub leap_seconds: i64,
+    /// The cluster's time is this far ahead of the clocks, and stands still.
+    #[prost(uint64, tag = "2")]
+    pub lead_seconds: u64,
+    /// The cluster has just started after so long a time, by clocks that may still be corrected.
+    #[prost(uint64, tag = "3")]
+    pub gap_seconds: u64,
+    /// No store of the registry is in a directory that the cluster has used before.
+    #[prost(bool, tag = "4")]
+    pub is_copy: bool,
+    /// No store of the registry has reported to this leader yet.
+    #[prost(bool, tag = "5")]
+    pub is_unknown: bool,
+}
+/// A store's clock, in its heartbeat.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClockReport {
+    /// The host's clock.
+    #[prost(fixed64, tag = "1")]
+    pub wall: u64,
+    /// How far that is ahead of the date that the store believes.
+    #[prost(sint64, tag = "2")]
+    pub leap_ns: i64,
+    /// The part of that date which deadlines do not count yet.
+    #[prost(uint64, tag = "3")]
+    pub gap_ns: u64,
+    /// No group of the store has a later entry.
+    #[prost(fixed64, tag = "4")]
+    pub logged: u64,
+}
+/// The registry's clock, in the answer.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterClock {
+    #[prost(fixed64, tag = "1")]
+    pub date: u64,
+    /// These as in ClockReport.
+    #[prost(uint64, tag = "2")]
+    pub gap_ns: u64,
+    #[prost(fixed64, tag = "3")]
+    pub logged: u64,
+    #[prost(message, optional, tag = "4")]
+    pub calendar: ::core::option::Option<Calendar>,
+}
+/// How the cluster's instants relate to dates. Without corrections they are the same.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Calendar {
+    /// When the hosts' clocks were last declared right.
+    #[prost(message, optional, tag = "1")]
+    pub confirmed: ::core::option::Option<DatedInstant>,
+    /// The confirmations at which the cluster's time was ahead, the oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub corrections: ::prost::alloc::vec::Vec<DatedInstant>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DatedInstant {
+    #[prost(fixed64, tag = "1")]
+    pub instant: u64,
+    #[prost(fixed64, tag = "2")]
+    pub date: u64,
+}
+/// The file `clock` of a store.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClockNote {
+    #[prost(fixed64, tag = "1")]
+    pub date: u64,
+    /// As in ClockReport.
+    #[prost(uint64, tag = "2")]
+    pub gap_ns: u64,
+    #[prost(message, optional, tag = "3")]
+    pub calendar: ::core::option::Option<Calendar>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Birthmarks {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub marks: ::prost::alloc::vec::Vec<u64>,
+}
+/// The time of one leader of the registry. Two images of a cluster share only the reigns before the image was made.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reign {
+    #[prost(fixed64, tag = "1")]
+    pub began_at: u64,
+    #[prost(fixed64, tag = "2")]
+    pub noted_at: u64,
+}
 /// Counts. A heartbeat has those since its daemon started, and a sample those of its step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Traffic {
@@ -6715,6 +6866,9 @@ pub struct StoreInfo {
     /// As in RegisterStore.
     #[prost(uint32, tag = "380")]
     pub unchecked: u32,
+    /// As `leap_ns` in ClockReport, rounded to minutes.
+    #[prost(sint64, tag = "610")]
+    pub clock_leap_seconds: i64,
 }
 /// A replicated group: 0 to 255 the shards, 256 the coordinator, 257 the registry.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6945,6 +7099,16 @@ pub struct ClusterMapReply {
     /// Absent below level 5.
     #[prost(message, optional, tag = "600")]
     pub layouts: ::core::option::Option<Layouts>,
+    /// `collection_paused` is set beside any of these, for earlier janitors.
+    #[prost(message, optional, tag = "610")]
+    pub doubts: ::core::option::Option<Doubts>,
+    #[prost(message, optional, tag = "611")]
+    pub calendar: ::core::option::Option<Calendar>,
+    /// As in RegistryMetaRow.
+    #[prost(message, repeated, tag = "612")]
+    pub reigns: ::prost::alloc::vec::Vec<Reign>,
+    #[prost(fixed64, tag = "613")]
+    pub went_back_at: u64,
 }
 /// What the leaders of all shards have counted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7014,6 +7178,8 @@ pub struct RegisterStore {
     /// Its replicas that do not serve yet, because they are being checked or rebuilt after a start.
     #[prost(uint32, tag = "380")]
     pub unchecked: u32,
+    #[prost(message, optional, tag = "610")]
+    pub clock: ::core::option::Option<ClockReport>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LedGroup {
@@ -7148,7 +7314,7 @@ pub struct BlockServiceReport {
     #[prost(uint32, tag = "600")]
     pub write_micros: u32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Registered {
     /// As in ClusterMapReply.
     #[prost(message, optional, tag = "1")]
@@ -7156,6 +7322,9 @@ pub struct Registered {
     /// For a janitor: the map has work that a user waits for.
     #[prost(bool, tag = "2")]
     pub refresh_map: bool,
+    /// For a store.
+    #[prost(message, optional, tag = "610")]
+    pub clock: ::core::option::Option<ClusterClock>,
 }
 /// Clients and daemons tell of blocks that could not be read right.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7581,6 +7750,9 @@ pub struct AllowLock {
 pub struct PauseCollection {
     #[prost(bool, tag = "1")]
     pub paused: bool,
+    /// Level 5: declares the hosts' clocks right, and changes no pause.
+    #[prost(bool, tag = "610")]
+    pub trusts_clock: bool,
 }
 /// A directory of the cluster that programs of a host use as one of their own. Its host and mountpoint say which one it is.
 /// Each text is one line of at most `eggs_proto::limits::MOUNT_TEXT_BYTES_MAX` bytes.
@@ -7823,6 +7995,9 @@ pub struct LostDirectories {
     pub of_grants: ::core::option::Option<CountedPaths>,
     #[prost(message, optional, tag = "2")]
     pub of_access_keys: ::core::option::Option<CountedPaths>,
+    /// Not removed: copies that `sync --follow` no longer keeps current, each with the reason.
+    #[prost(message, optional, tag = "610")]
+    pub of_followers: ::core::option::Option<CountedPaths>,
 }
 /// Answers exports, with the one that it is about. Needs the cluster secret.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8787,6 +8962,8 @@ pub enum ExportOutcome {
     NoDirectory = 2,
     /// The cluster is a copy of the export's owner, so the round has left the bucket alone.
     Foreign = 3,
+    /// The directory has lost all its files, so the round has left the bucket alone.
+    Emptied = 4,
 }
 impl ExportOutcome {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -8799,6 +8976,7 @@ impl ExportOutcome {
             Self::Finished => "EXPORT_OUTCOME_FINISHED",
             Self::NoDirectory => "EXPORT_OUTCOME_NO_DIRECTORY",
             Self::Foreign => "EXPORT_OUTCOME_FOREIGN",
+            Self::Emptied => "EXPORT_OUTCOME_EMPTIED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8808,6 +8986,7 @@ impl ExportOutcome {
             "EXPORT_OUTCOME_FINISHED" => Some(Self::Finished),
             "EXPORT_OUTCOME_NO_DIRECTORY" => Some(Self::NoDirectory),
             "EXPORT_OUTCOME_FOREIGN" => Some(Self::Foreign),
+            "EXPORT_OUTCOME_EMPTIED" => Some(Self::Emptied),
             _ => None,
         }
     }
@@ -9428,6 +9607,9 @@ pub struct ListObjectsRequest {
     /// From the reply before.
     #[prost(string, tag = "3")]
     pub page: ::prost::alloc::string::String,
+    /// A disk lists only the blocks in these ranges. A bucket lists all.
+    #[prost(message, repeated, tag = "610")]
+    pub ranges: ::prost::alloc::vec::Vec<BlockIdRange>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListObjectsReply {
@@ -10883,6 +11065,9 @@ pub struct ShardCommand {
     /// Set if the caller may do only what this allows.
     #[prost(message, optional, tag = "200")]
     pub reach: ::core::option::Option<Reach>,
+    /// Level 5: the date by which deadlines end, if the instant of the entry is ahead of it.
+    #[prost(fixed64, tag = "620")]
+    pub date: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChosenOp {
@@ -11037,9 +11222,12 @@ pub struct RegistryCommand {
     /// Who has asked for the command. It is stored if the command succeeds. From level 3 on.
     #[prost(message, optional, tag = "192")]
     pub audit: ::core::option::Option<AuditEntry>,
+    /// Level 5: the date by which deadlines end, if the instant of the entry is ahead of it.
+    #[prost(fixed64, tag = "620")]
+    pub date: u64,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520, 600"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520, 600, 610, 611, 612"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -11141,6 +11329,14 @@ pub mod registry_command {
         /// Level 5.
         #[prost(message, tag = "600")]
         SetLosses(super::SetLosses),
+        /// The hosts' clocks are right, and show this date.
+        #[prost(fixed64, tag = "610")]
+        ConfirmClock(u64),
+        #[prost(message, tag = "611")]
+        NoteBirthmarks(super::Birthmarks),
+        /// True: a new reign begins. False: the last one goes on.
+        #[prost(bool, tag = "612")]
+        NoteReign(bool),
     }
 }
 /// Ends the passes of the oldest epoch.
@@ -11935,6 +12131,17 @@ pub struct RegistryMetaRow {
     /// Level 5: as in SetLosses.
     #[prost(uint32, optional, tag = "600")]
     pub losses: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "610")]
+    pub calendar: ::core::option::Option<Calendar>,
+    /// Of the data directories that the registry has had, the latest first.
+    #[prost(fixed64, repeated, tag = "611")]
+    pub birthmarks: ::prost::alloc::vec::Vec<u64>,
+    /// Noted while the cluster has a bucket, the oldest first.
+    #[prost(message, repeated, tag = "612")]
+    pub reigns: ::prost::alloc::vec::Vec<Reign>,
+    /// When the cluster last learned that it has lost changes, by `recover` or from a newer backup.
+    #[prost(fixed64, tag = "613")]
+    pub went_back_at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedUser {

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use eggs_proto::access::Role;
 use eggs_proto::hardware::{Hardware, Pool};
 use eggs_proto::limits::GRACE;
 use eggs_proto::room::FullHosts;
-use eggs_proto::{BlockServiceId, balance, flags, mac, pb, spread};
+use eggs_proto::{BlockServiceId, ServiceError as _, ShardError, backups, balance, flags, mac, pb, spread};
 
 /// The room that placement assumes of every bucket.
 const BUCKET_ROOM: u64 = 1 << 50;
@@ -28,6 +29,7 @@ pub struct Cluster {
     pub level: u32,
     /// Writes need credit where a quota applies.
     pub has_quotas: bool,
+    is_read_only: bool,
     /// How long the root directory keeps its past from the beginning; 0: it is not said.
     pub(crate) keep_ns: u64,
     /// 0: the usual one.
@@ -60,6 +62,20 @@ pub(crate) struct Candidate {
 }
 
 impl Cluster {
+    /// A read-only restore takes only what readers and its own daemons write (BK-9).
+    ///
+    /// # Errors
+    /// `Unauthorized`.
+    pub fn check_writable(&self, write: &pb::Write) -> Result<(), pb::Error> {
+        let mut roles = write.ops.iter().filter_map(|op| op.op.as_ref()).map(|op| op.needs().role);
+        match self.is_read_only && roles.any(|role| !matches!(role, Role::Reader | Role::Daemon)) {
+            true => {
+                Err(pb::Error { message: backups::READ_ONLY.to_owned(), ..ShardError::Unauthorized.bare() })
+            }
+            false => Ok(()),
+        }
+    }
+
     /// From a map that was asked for with keys. Services without a key of 32 bytes get no blocks.
     pub fn from_map(map: &pb::ClusterMapReply) -> Cluster {
         let domains = pb::DiskDomains::of(&map.block_services);
@@ -70,6 +86,7 @@ impl Cluster {
             disks_hash: spread::disks_hash(&map.block_services),
             level: map.level,
             has_quotas: map.has_quotas,
+            is_read_only: backups::is_read_only(map),
             keep_ns: map.keep_ns,
             grace_ns: map.grace_ns,
             mean_weight: balance::mean(map),

@@ -52,6 +52,8 @@ pub(crate) fn linked(inode: u64, replaced: u64, created_at: u64) -> Answer {
 pub(crate) struct Context<'c, 't> {
     pub shard: ShardId,
     pub time: Time,
+    /// As in [`pb::ShardCommand`].
+    pub date: Option<Time>,
     /// The instant of the command's first operation.
     began: Time,
     pub tx: &'c mut Tx<'t>,
@@ -90,6 +92,7 @@ impl<'c, 't> Context<'c, 't> {
         Ok(Context {
             shard,
             time,
+            date: None,
             began: time,
             tx,
             meta,

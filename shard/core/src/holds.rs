@@ -82,6 +82,7 @@ pub fn recall_of<T: Table + ?Sized>(view: &T, directory: InodeId) -> Option<pb::
         ops: vec![pb::ChosenOp { op, ..Default::default() }],
         by: String::new(),
         reach: None,
+        date: 0,
     })
 }
 

@@ -36,6 +36,7 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
         ops: vec![pb::ChosenOp { op, ..Default::default() }],
         by: String::new(),
         reach: None,
+        date: 0,
     }))
 }
 

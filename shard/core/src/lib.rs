@@ -193,6 +193,8 @@ pub use full_disk::check_room;
 pub use gc_schedule::list_due;
 use leases::{keys, locks};
 pub use machine::ShardMachine;
+#[doc(hidden)]
+pub use ops::skip_numbers::skipped_blocks;
 pub use prepare::prepare;
 pub use read::{expiry, read};
 pub use read_mode::{instant, look, look_back, read_kind};

@@ -56,11 +56,12 @@ impl ShardMachine {
         &self,
         tx: &mut Tx<'_>,
         time: Time,
-        pb::ShardCommand { ops, by, reach }: pb::ShardCommand,
+        pb::ShardCommand { ops, by, reach, date }: pb::ShardCommand,
     ) -> Result<(Vec<pb::WriteResult>, Vec<Effect>), TableError> {
         let mut context = Context::new(self.shard, time, tx)?;
         (context.by, context.user) = (by, reach.as_ref().map_or(0, |reach| reach.number));
         context.reach.clone_from(&reach);
+        context.date = (date != 0).then_some(Time(date));
         let mut results: Vec<pb::WriteResult> = Vec::with_capacity(ops.len());
         for (instant, mut op) in (time.0..=u64::MAX).chain(std::iter::repeat(u64::MAX)).zip(ops) {
             context.time = Time(instant);

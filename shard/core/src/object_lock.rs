@@ -9,13 +9,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use eggs_machine::Table;
+use eggs_machine::{Table, TableError};
 use eggs_proto::access::Role;
-use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
-use crate::context::{Context, Stop};
+use crate::context::{Context, Stop, read_meta};
 use crate::rights::Rights;
 
 /// Dates are rounded up to this for the registry, so that a stream of uploads with one retention costs it one write in this time.
@@ -28,7 +28,12 @@ const DIRECTORIES_MAX: usize = 4096;
 impl Context<'_, '_> {
     /// Refuses to take a file from an entry that has this state.
     pub fn check_unlocked(&self, state: Option<pb::VersionState>) -> Result<(), Stop> {
-        Ok(state.unwrap_or_default().check_unlocked(self.time)?)
+        Ok(state.unwrap_or_default().check_unlocked(self.lock_date())?)
+    }
+
+    /// Locks end by this time.
+    pub fn lock_date(&self) -> Time {
+        self.date.unwrap_or(self.time)
     }
 }
 
@@ -71,6 +76,23 @@ pub fn refuse(command: &mut pb::ShardCommand, refused: &BTreeMap<u64, pb::Error>
             chosen.refused = Some(refusal.clone());
         }
     }
+}
+
+/// Gives a command the date by which its locks end, once all replicas obey that.
+///
+/// # Errors
+/// If the state cannot be read.
+pub fn set_date(
+    view: &dyn Table,
+    command: &mut pb::ShardCommand,
+    date: Option<Time>,
+) -> Result<(), TableError> {
+    if let Some(date) = date
+        && read_meta(view)?.level >= LEVEL_DRIVES
+    {
+        command.date = date.0;
+    }
+    Ok(())
 }
 
 /// What the registry has allowed recently.

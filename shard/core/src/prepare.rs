@@ -88,7 +88,7 @@ pub fn prepare<T: Table + ?Sized>(
     if let Some(placing) = ops.iter_mut().find(|op| !op.block_services.is_empty()) {
         placing.domains = shapes::new_domains(&meta, cluster);
     }
-    Ok(pb::ShardCommand { ops, by: String::new(), reach: None })
+    Ok(pb::ShardCommand { ops, by: String::new(), reach: None, date: 0 })
 }
 
 fn held_files(op: &pb::WriteOp) -> usize {

@@ -85,6 +85,7 @@ pub fn expiry<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb::Shard
         ops: vec![pb::ChosenOp { op, ..Default::default() }],
         by: String::new(),
         reach: None,
+        date: 0,
     }))
 }
 

@@ -41,7 +41,7 @@ impl Context<'_, '_> {
         if removal.pins_read_at == 0 {
             return Ok(true);
         }
-        if row.owned && row.version.is_some_and(|state| state.is_locked(self.time)) {
+        if row.owned && row.version.is_some_and(|state| state.is_locked(self.lock_date())) {
             return Ok(false);
         }
         // A janitor of 0.3.0 would take versions. Their policy is inherited, so this shard cannot tell them from other files.

@@ -169,7 +169,7 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
     }
     let op = Some(pb::WriteOp { op: Some(Op::CountSpans(pb::CountSpans {})) });
     let step = pb::ChosenOp { op, domains: new_domains(&meta, cluster), ..Default::default() };
-    Ok(Some(pb::ShardCommand { ops: vec![step], by: String::new(), reach: None }))
+    Ok(Some(pb::ShardCommand { ops: vec![step], by: String::new(), reach: None, date: 0 }))
 }
 
 /// The counts for the leader's heartbeat. `None` unless they include all files, by the failure domains of `cluster` (SH-25).

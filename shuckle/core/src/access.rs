@@ -150,7 +150,7 @@ pub(crate) fn raise_epoch(tx: &mut Tx<'_>, op: pb::RaiseEpoch) -> Result<Reply, 
 /// Stores the row, and answers with what the ports must know from now on.
 pub(crate) fn put(tx: &mut Tx<'_>, meta: &pb::RegistryMetaRow) -> Result<Reply, Stop> {
     tx.put(schema::META, meta.encode_to_vec())?;
-    Ok(Reply::Registered(pb::Registered { access: Some(access_of(meta)), refresh_map: false }))
+    Ok(Reply::Registered(pb::Registered { access: Some(access_of(meta)), refresh_map: false, clock: None }))
 }
 
 impl Health {
@@ -213,7 +213,7 @@ pub(crate) mod tests {
         let closed = Some(pb::Access { closed: true, ..pb::Access::default() });
         assert_eq!(
             apply(&mut table, 3, close()),
-            Reply::Registered(pb::Registered { access: closed, refresh_map: false })
+            Reply::Registered(pb::Registered { access: closed, refresh_map: false, clock: None })
         );
         apply(&mut table, 4, founded(2, 1));
         assert!(access(&table).closed, "RG-24");

@@ -65,7 +65,8 @@ fn is_over(expires_at: u64, time: Time) -> bool {
 /// If the table cannot be read.
 pub fn due_expiry(view: &dyn Table, time: Time) -> Result<Option<pb::RegistryCommand>, TableError> {
     let is_due = schema::meta(view)?.is_some_and(|meta| is_over(meta.next_expiry, time));
-    Ok(is_due.then_some(pb::RegistryCommand { command: Some(Command::ExpireUsers(true)), audit: None }))
+    Ok(is_due
+        .then_some(pb::RegistryCommand { command: Some(Command::ExpireUsers(true)), ..Default::default() }))
 }
 
 pub(crate) fn expire(tx: &mut Tx<'_>, time: Time) -> Result<Reply, Stop> {

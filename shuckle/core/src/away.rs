@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use eggs_proto::doubt::Destruction;
 use eggs_proto::text::duration;
-use eggs_proto::{BlockServiceId, address, backups, flags, pb};
+use eggs_proto::{BlockServiceId, address, flags, pb};
 
 use crate::health::Health;
 
@@ -71,8 +72,8 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
     let why = outlooks().find_map(|outlook| match outlook.hold() {
         pb::RepairHold::None => None,
         pb::RepairHold::TooMany => Some("too many disks are down"),
-        pb::RepairHold::Manual if backups::awaits_review(map) => {
-            Some("after a restore, disks are waited for until `eggsctl gc run`")
+        pb::RepairHold::Manual if Destruction::GivingUp.waits(map) => {
+            Some("disks are waited for until `eggsctl gc run`")
         }
         pb::RepairHold::Manual => Some("automatic removal of disks is turned off"),
     });

@@ -267,7 +267,7 @@ impl Health {
 pub fn first_quota(view: &dyn Table) -> Result<Option<pb::RegistryCommand>, TableError> {
     let is_due = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS && !meta.has_quotas);
     let command = Some(pb::registry_command::Command::NoteQuotas(true));
-    Ok(is_due.then_some(pb::RegistryCommand { command, audit: None }))
+    Ok(is_due.then_some(pb::RegistryCommand { command, ..Default::default() }))
 }
 
 pub(crate) fn note_quotas(tx: &mut Tx<'_>) -> Result<Reply, Stop> {

@@ -5,6 +5,7 @@
 
 mod backups;
 mod disks;
+mod doubts;
 mod drives;
 mod exports;
 mod groups;
@@ -87,6 +88,11 @@ pub const KINDS: &[Kind] = &[
     Kind::LayoutTooWide,
     Kind::TooFewDrives,
     Kind::SlowDisk,
+    Kind::ClockLeap,
+    Kind::ClockSettling,
+    Kind::Copy,
+    Kind::NewerBackup,
+    Kind::FollowerStopped,
 ];
 
 /// How urgent a finding is. The most urgent sorts first.
@@ -230,6 +236,13 @@ pub fn of(map: &pb::ClusterMapReply) -> Vec<Finding> {
     found.extend(lost_directories::find(map));
     found.extend(limits::find(map));
     found.extend(backups::find(map));
+    found.extend(doubts::find(map));
+    if let Some(read_only) = doubts::read_only(map) {
+        found.retain(|finding| {
+            matches!(finding.kind, Kind::NoLeader | Kind::CheckingShards | Kind::DisksLost | Kind::DisksDown)
+        });
+        found.push(read_only);
+    }
     found.sort_by_key(|finding| Reverse(finding.state));
     found
 }

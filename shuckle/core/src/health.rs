@@ -34,7 +34,7 @@ use crate::shared_map::LastMap;
 use crate::shares::Janitors;
 use crate::stores::{Lead, StoreHealth};
 use crate::{
-    access, access_keys, accounts, drives, exports, grants, handovers, invitations, janitor, machine,
+    access, access_keys, accounts, doubts, drives, exports, grants, handovers, invitations, janitor, machine,
     members, pins, planner, schema, usage, user_groups, users, validate,
 };
 
@@ -101,6 +101,7 @@ pub struct Health {
     pub(crate) settings_index: SettingsIndex,
     pub(crate) outlooks: Outlooks,
     pub(crate) backups: reports::Watch,
+    pub(crate) doubts: doubts::Watch,
     /// The last level that was proposed for the log.
     pub(crate) raising: u32,
     /// When the last epoch began, or this registry to lead.
@@ -174,6 +175,7 @@ impl Health {
             settings_index: SettingsIndex::default(),
             outlooks: Outlooks::default(),
             backups: reports::Watch::default(),
+            doubts: doubts::Watch::default(),
             raising: 0,
             epoch_at: now,
             epoch_seen: 0,
@@ -227,6 +229,7 @@ impl Health {
             Op::CheckPurge(_) => Err(RegistryError::Internal.with("the shell checks purges").into()),
             Op::AllowLock(op) => crate::locked::allow(view, op),
             Op::ListPins(_) => Err(RegistryError::Internal.with("snapshots are read by `list_pins`").into()),
+            Op::PauseCollection(op) if op.trusts_clock => self.trust_clock(view, now),
             Op::PauseCollection(op) => pins::request(view, Command::PauseCollection(*op)),
             Op::RegisterMount(op) => self.register_mount(op, None, now),
             Op::ListMounts(_) => Ok(Step::Answer(Reply::ListMounts(self.list_mounts(now)))),
@@ -302,10 +305,13 @@ impl Health {
         let view: &dyn Table = &ByRef(view);
         let mut command = self.next_epoch(view, now)?.map(Command::RaiseEpoch);
         if command.is_none() {
+            command = self.next_note(view, now)?;
+        }
+        if command.is_none() {
             let groups = planner::plan(view, self, now)?;
             command = (!groups.is_empty()).then_some(Command::PutGroups(pb::PutGroups { groups }));
         }
-        Ok(command.map(|command| pb::RegistryCommand { command: Some(command), audit: None }))
+        Ok(command.map(|command| pb::RegistryCommand { command: Some(command), ..Default::default() }))
     }
 
     pub(crate) fn fresh(last_seen: Time, now: Time) -> bool {
@@ -555,7 +561,7 @@ pub(crate) fn registered() -> Step {
 }
 
 pub(crate) fn log(command: Command) -> Step {
-    Step::Log(pb::RegistryCommand { command: Some(command), audit: None })
+    Step::Log(pb::RegistryCommand { command: Some(command), ..Default::default() })
 }
 
 #[cfg(test)]

@@ -69,7 +69,7 @@ impl Health {
         let sample = self.history.samples.advance(now, time, !events.is_empty());
         let is_due = is_stored && (sample.is_some() || !events.is_empty());
         let command = Some(Command::RecordHistory(pb::RecordHistory { sample, events }));
-        Ok(is_due.then_some(pb::RegistryCommand { command, audit: None }))
+        Ok(is_due.then_some(pb::RegistryCommand { command, ..Default::default() }))
     }
 }
 

@@ -110,6 +110,16 @@ pub enum Kind {
     /// The cluster has too few drives for one loss, or for the losses that people have chosen.
     TooFewDrives,
     SlowDisk,
+    /// Clocks have jumped, and the cluster has not followed.
+    ClockLeap,
+    /// The cluster has just started after a long time, and waits for its clocks to be corrected.
+    ClockSettling,
+    /// The cluster runs from a copy of its data directories.
+    Copy,
+    /// A backup has changes that the cluster lacks.
+    NewerBackup,
+    /// `sync --follow` does not run for a copy here, or completes no round.
+    FollowerStopped,
 }
 
 impl Kind {

@@ -97,6 +97,8 @@
 //! - **RG-41** Within seconds after a user has expired, its passes end, and it gets none for its login, its keys or its links.
 //! - **RG-42** A user sees and changes only its own access keys, and beside its own grants only those in the directories whose admin it
 //!   is. It makes nothing public, and fills at most half of each table. A lowered pass allows none of this. Its own keys end with its login.
+//! - **RG-43** While the clocks of most hosts have leapt, the cluster is a copy or an unreviewed restore, or a backup has changes that it lacks,
+//!   the map says so. Then nothing expires, or is collected, purged, erased or exported.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -114,6 +116,8 @@ mod claims;
 pub mod credit;
 pub mod cuts;
 mod delegation;
+#[doc(hidden)]
+pub mod doubts;
 pub mod drives;
 mod exports;
 pub mod findings;
@@ -172,7 +176,7 @@ pub use invitations::let_in;
 pub use kind::Kind;
 pub use machine::{RegistryMachine, hello, same_set};
 pub use numbers::skip_command;
-pub use pins::{fence_purge, list_pins};
+pub use pins::{fence_purge, list_pins, list_pins_by};
 pub use planner::plan;
 pub use schema::{groups_of, kind_name, kind_of};
 pub use sessions::{WriteId, is_write};

@@ -70,7 +70,7 @@ pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, Stop> 
     }
     Ok(Step::Log(pb::RegistryCommand {
         command: Some(Command::RaiseObjectsLockedUntil(op.until)),
-        audit: None,
+        ..Default::default()
     }))
 }
 
@@ -108,6 +108,8 @@ pub fn guarded(op: &Op) -> Option<&'static str> {
         Op::Invite(_) => Some("inviting a host"),
         // NO_READ and DECOMMISSIONED take its blocks away, and NO_WRITE stops repairs.
         Op::SetFlags(op) if op.set != 0 => Some("removing or flagging a disk that works"),
+        // A clock that is ahead would end the locks.
+        Op::PauseCollection(op) if op.trusts_clock => Some("confirming the clocks"),
         // Without force, a group keeps its number of replicas.
         Op::SetReplicas(op) if op.force => Some("changing replicas by force"),
         // An export deletes objects, and another spelling of an address can lead it to the cluster's own bucket.
@@ -116,6 +118,9 @@ pub fn guarded(op: &Op) -> Option<&'static str> {
         Op::ChangeBackups(pb::ChangeBackups {
             change: Some(BackupChange::AddBucket(_) | BackupChange::RemoveBucket(_)),
         }) => Some("changing the bucket of the backups"),
+        Op::ChangeBackups(pb::ChangeBackups {
+            change: Some(BackupChange::NoteNewer(_) | BackupChange::DiscardNewer(_)),
+        }) => Some("giving up a backup"),
         _ => None,
     }
 }

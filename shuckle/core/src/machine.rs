@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use eggs_machine::{ByRef, Machine, Outcome, Table, TableError, Tx};
-use eggs_proto::limits::{BLOCK_SERVICES_MAX, PROTOCOL_VERSION, REPLICAS};
+use eggs_proto::limits::{BLOCK_SERVICES_MAX, LEVEL_DRIVES, PROTOCOL_VERSION, REPLICAS};
 use eggs_proto::{
     BlockServiceId, ClusterId, GroupId, Message, RegistryError, ServiceError, StoreId, Time, address, flags,
     pb,
@@ -15,8 +15,8 @@ use pb::registry_reply::Result as Reply;
 use crate::history::{self, audit, events};
 use crate::repairs::count;
 use crate::{
-    access, access_keys, accounts, backups, drives, exports, forgetting, grants, handovers, invitations,
-    janitor, numbers, pins, replicas, schema, usage, user_groups, users, validate, ways,
+    access, access_keys, accounts, backups, doubts, drives, exports, forgetting, grants, handovers,
+    invitations, janitor, numbers, pins, replicas, schema, usage, user_groups, users, validate, ways,
 };
 
 /// The registry's replicated state machine. Its reply is an encoded [`pb::RegistryReply`] without a
@@ -67,8 +67,9 @@ impl Machine for RegistryMachine {
 }
 
 fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<Infallible>, TableError> {
-    let pb::RegistryCommand { command, audit } =
+    let pb::RegistryCommand { command, audit, date } =
         pb::RegistryCommand::decode_slice(command).unwrap_or_default();
+    let date = if date == 0 { time } else { Time(date) };
     let result = match command {
         Some(Command::Found(op)) => found(tx, time, &op),
         Some(Command::PutBlockServices(op)) => put_block_services(tx, time, &op),
@@ -80,8 +81,8 @@ fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<
         Some(Command::PutJobProgress(op)) => put_job_progress(tx, &op),
         Some(Command::ForgetBlockServices(op)) => forget_block_services(tx, &op),
         Some(Command::RaiseLevel(op)) => raise_level(tx, time, op),
-        Some(Command::PutPin(op)) => pins::put(tx, time, op),
-        Some(Command::DeletePin(op)) => pins::delete(tx, time, &op),
+        Some(Command::PutPin(op)) => pins::put(tx, time, date, op),
+        Some(Command::DeletePin(op)) => pins::delete(tx, date, &op),
         Some(Command::RaisePurgeFence(until)) => pins::raise_fence(tx, until),
         Some(Command::RaiseObjectsLockedUntil(until)) => crate::locked::raise_for_objects(tx, until),
         Some(Command::NoteQuotas(_)) => crate::credit::note_quotas(tx),
@@ -100,17 +101,22 @@ fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<
         Some(Command::RaiseEpoch(op)) => access::raise_epoch(tx, op),
         Some(Command::ChangeExport(op)) => exports::change(tx, time, op),
         Some(Command::ChangeBackups(op)) => backups::settings::change(tx, time, op),
-        Some(Command::RenewUser(op)) => users::renew(tx, time, &op),
+        Some(Command::RenewUser(op)) => users::renew(tx, date, &op),
         Some(Command::RaiseReplicas(op)) => replicas::raise(tx, op),
         Some(Command::SetLosses(op)) => drives::set_losses(tx, op),
-        Some(Command::SkipNumbers(op)) => numbers::skip(tx, op),
+        Some(Command::ConfirmClock(date)) => doubts::confirm_clock(tx, time, Time(date)),
+        Some(Command::NoteBirthmarks(op)) => doubts::note_birthmarks(tx, op.marks),
+        Some(Command::NoteReign(is_new)) => doubts::note_reign(tx, time, is_new),
+        Some(Command::SkipNumbers(op)) => {
+            numbers::skip(tx, op).and_then(|reply| doubts::note_loss(tx, time).map(|_| reply))
+        }
         Some(Command::RecordHistory(op)) => history::record(tx, op),
-        Some(Command::SetUser(op)) => accounts::set(tx, time, &op),
-        Some(Command::ExpireUsers(_)) => accounts::expire(tx, time),
+        Some(Command::SetUser(op)) => accounts::set(tx, date, &op),
+        Some(Command::ExpireUsers(_)) => accounts::expire(tx, date),
         Some(Command::ChangeUserGroup(op)) => user_groups::change(tx, &op),
         Some(Command::SetWays(op)) => ways::set(tx, op),
 
-        Some(Command::AddShareLink(op)) => crate::share_links::add(tx, time, op),
+        Some(Command::AddShareLink(op)) => crate::share_links::add(tx, time, date, op),
         Some(Command::RemoveShareLink(op)) => crate::share_links::remove(tx, &op),
         Some(Command::NoteChange(_)) => Ok(Reply::Registered(pb::Registered::default())),
         None => Err(RegistryError::Malformed.with("command").into()),
@@ -155,6 +161,10 @@ fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, St
         next_expiry: 0,
         objects_locked_until: 0,
         losses: None,
+        calendar: None,
+        birthmarks: Vec::new(),
+        reigns: Vec::new(),
+        went_back_at: 0,
     };
     tx.put(schema::META, row.encode_to_vec())?;
     Ok(Reply::Hello(hello_of(row)))
@@ -164,6 +174,9 @@ fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, St
 fn raise_level(tx: &mut Tx<'_>, time: Time, op: pb::RaiseLevel) -> Result<Reply, Stop> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.level > meta.level {
+        if (meta.level + 1..=op.level).contains(&LEVEL_DRIVES) {
+            backups::settings::keep_review(tx, time)?;
+        }
         let row = pb::RegistryMetaRow { level: op.level, ..meta };
         tx.put(schema::META, row.encode_to_vec())?;
         events::happened(
@@ -179,11 +192,13 @@ fn raise_level(tx: &mut Tx<'_>, time: Time, op: pb::RaiseLevel) -> Result<Reply,
 
 fn pause_collection(tx: &mut Tx<'_>, op: pb::PauseCollection) -> Result<Reply, Stop> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
-    let row = pb::RegistryMetaRow { collection_paused: op.paused, ..meta };
-    tx.put(schema::META, row.encode_to_vec())?;
+    let mut row = pb::RegistryMetaRow { collection_paused: op.paused, ..meta };
     if !op.paused {
-        backups::settings::end_review(tx)?;
+        // The leader notes the present ones next.
+        row.birthmarks.clear();
+        backups::settings::end_review(tx, row.level)?;
     }
+    tx.put(schema::META, row.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered::default()))
 }
 

@@ -9,7 +9,7 @@ use pb::StoreKind::{StoreCrossdir, StoreShard, StoreShuckle};
 use super::*;
 
 pub(crate) fn apply(table: &mut MemoryTable, time: u64, command: Command) -> Reply {
-    let command = pb::RegistryCommand { command: Some(command), audit: None }.encode_to_vec();
+    let command = pb::RegistryCommand { command: Some(command), ..Default::default() }.encode_to_vec();
     apply_bytes(table, time, &command)
 }
 
@@ -124,7 +124,7 @@ fn golden_entry_of_a_purge_by_grant() {
 
 #[test]
 fn golden_note_of_quotas() {
-    let command = pb::RegistryCommand { command: Some(Command::NoteQuotas(true)), audit: None };
+    let command = pb::RegistryCommand { command: Some(Command::NoteQuotas(true)), ..Default::default() };
     assert_eq!(hex(&command.encode_to_vec()), "901c01");
     let meta = pb::RegistryMetaRow { has_quotas: true, ..Default::default() };
     assert_eq!(hex(&meta.encode_to_vec()), "901c01");

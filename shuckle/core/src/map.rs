@@ -11,7 +11,7 @@ use eggs_proto::{BlockServiceId, GroupId, StoreId, Time, flags, pb};
 use crate::access::{access_counts, access_of};
 use crate::health::{Health, Reports};
 use crate::machine::same_set;
-use crate::{drives, schema, usage};
+use crate::{doubts, drives, schema, usage};
 
 impl Health {
     /// Which stores and disks serve what, and their state, in the order of the ids. Keys are included only on request
@@ -40,6 +40,8 @@ impl Health {
         }
         let rows = schema::stores(view)?;
         let mut unheard = rows.iter().any(|(id, _)| self.is_awaited(*id));
+        // A heartbeat may be older than an election, also than that of this leader.
+        unheard |= groups.iter().any(|place| !place.voters.is_empty() && place.last_seen == 0);
         let stores = rows.into_iter().map(|(id, row)| {
             let (replicas, leaders) = replicas.get(&id.0).copied().unwrap_or_default();
             pb::StoreInfo { replicas, leaders, ..self.store_info(id, row, now) }
@@ -93,9 +95,14 @@ impl Health {
             lost_mounts: self.mounts.lost(now),
             has_unfinished_handovers: !crate::handovers::unfinished(view)?.is_empty(),
             backup_settings: None,
+            doubts: None,
+            went_back_at: meta.went_back_at,
+            calendar: meta.calendar.clone(),
+            reigns: meta.reigns.clone(),
         };
         self.add_outlooks(&mut map);
         self.add_backups(view, &mut map)?;
+        self.add_doubts(&meta, &mut map);
         usage::settle(&mut map);
         Ok(map)
     }
@@ -112,6 +119,9 @@ impl Health {
             draining: row.draining,
             clock_offset: heard.map_or(0, |heard| heard.clock_offset),
             clock_lead: heard.map_or(0, |heard| heard.clock_lead),
+            clock_leap_seconds: heard
+                .and_then(|heard| heard.clock)
+                .map_or(0, |clock| doubts::rounded_seconds(clock.leap_ns)),
             level: heard.map_or(0, |heard| heard.level),
             birthmark: heard.map_or(0, |heard| heard.birthmark),
             device: heard.map_or(0, |heard| heard.device),

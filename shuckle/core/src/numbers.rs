@@ -19,7 +19,7 @@ const SKIPPED_PER_RESTORE: u64 = 10 * SKIPPED;
 /// The encoded command. `restores` is as in [`pb::SkipNumbers`].
 pub fn skip_command(restores: u32) -> bytes::Bytes {
     let command = Some(Command::SkipNumbers(pb::SkipNumbers { restores }));
-    pb::RegistryCommand { command, audit: None }.encode_to_vec().into()
+    pb::RegistryCommand { command, ..Default::default() }.encode_to_vec().into()
 }
 
 pub(crate) fn skip(tx: &mut Tx<'_>, op: pb::SkipNumbers) -> Result<Reply, Stop> {

@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use eggs_machine::{ByRef, Table, TableError, Tx};
-use eggs_proto::limits::{CLOCK_AHEAD_MAX, GRACE, LEVEL_NEEDS, PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX};
+use eggs_proto::limits::{
+    CLOCK_AHEAD_MAX, GRACE, LEVEL_DRIVES, LEVEL_NEEDS, PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX,
+};
 use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
@@ -29,15 +31,24 @@ pub fn reach(grace_ns: u64) -> Duration {
 /// # Errors
 /// If the table cannot be read.
 pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsReply, TableError> {
-    let view: &dyn Table = &ByRef(view);
+    list_pins_by(&ByRef(view), now, now)
+}
+
+/// The same if snapshots and locks end by another `date` than the instant.
+///
+/// # Errors
+/// If the table cannot be read.
+#[doc(hidden)]
+pub fn list_pins_by(view: &dyn Table, now: Time, date: Time) -> Result<pb::ListPinsReply, TableError> {
     let mut pins = schema::pins(view)?;
-    pins.retain(|pin| !is_over(pin, now));
-    for pin in pins.iter_mut().filter(|pin| !locked::holds(pin, now)) {
+    let ends_by = date_of_ends(view, date)?;
+    pins.retain(|pin| !is_over(pin, ends_by));
+    for pin in pins.iter_mut().filter(|pin| !locked::holds(pin, date)) {
         pin.locked_until = 0;
     }
     let pb::RegistryMetaRow { purge_fence, objects_locked_until, .. } =
         schema::meta(view)?.unwrap_or_default();
-    let objects_locked_until = if now.0 < objects_locked_until { objects_locked_until } else { 0 };
+    let objects_locked_until = if date.0 < objects_locked_until { objects_locked_until } else { 0 };
     Ok(pb::ListPinsReply { pins, read_at: now.0, is_partial: false, purge_fence, objects_locked_until })
 }
 
@@ -53,7 +64,10 @@ pub fn fence_purge(
 ) -> Result<Option<pb::RegistryCommand>, TableError> {
     let is_due =
         schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS && meta.purge_fence < until.0);
-    Ok(is_due.then_some(pb::RegistryCommand { command: Some(Command::RaisePurgeFence(now.0)), audit: None }))
+    Ok(is_due.then_some(pb::RegistryCommand {
+        command: Some(Command::RaisePurgeFence(now.0)),
+        ..Default::default()
+    }))
 }
 
 pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Stop> {
@@ -64,6 +78,13 @@ pub(crate) fn raise_fence(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Stop> {
     meta.purge_fence = meta.purge_fence.max(until);
     tx.put(schema::META, meta.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered::default()))
+}
+
+/// No snapshot of a restored cluster ends before the review. The restore may have run with a wrong clock, or to fetch that snapshot.
+fn date_of_ends(view: &dyn Table, date: Time) -> Result<Time, TableError> {
+    let has_level = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES);
+    let unreviewed = schema::backup_settings(view)?.unreviewed.filter(|_| has_level);
+    Ok(unreviewed.map_or(date, |restore| date.min(Time(restore.cut))))
 }
 
 pub(crate) fn is_over(pin: &pb::Pin, now: Time) -> bool {
@@ -82,7 +103,7 @@ pub(crate) fn request(view: &dyn Table, command: Command) -> Result<Step, Stop> 
     Ok(log(command))
 }
 
-pub(crate) fn put(tx: &mut Tx<'_>, now: Time, op: pb::PutPin) -> Result<Reply, Stop> {
+pub(crate) fn put(tx: &mut Tx<'_>, now: Time, date: Time, op: pb::PutPin) -> Result<Reply, Stop> {
     validate::put_pin(&op)?;
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut pin = pb::Pin { made_at: now.0, successor: 0, ..op.pin.unwrap_or_default() };
@@ -99,9 +120,10 @@ pub(crate) fn put(tx: &mut Tx<'_>, now: Time, op: pb::PutPin) -> Result<Reply, S
     if meta.level >= LEVEL_NEEDS && is_of_removed_export(tx, &pin)? {
         return Err(RegistryError::NotFound.with("the export of this snapshot").into());
     }
+    let date = date_of_ends(tx, date)?;
     let (mut others, mut bytes, mut instants) = (0, pin.encoded_len(), BTreeSet::from([pin.instant]));
     for mut other in schema::pins(tx)? {
-        if is_over(&other, now) {
+        if is_over(&other, date) {
             tx.delete(schema::pin_key(other.directory, &other.name))?;
         } else if (other.directory, &other.name) != (pin.directory, &pin.name) {
             others += 1;
@@ -293,7 +315,7 @@ mod tests {
         apply(&mut table, 1, founded(1, 1));
         let command = Command::PutPin(pb::PutPin { pin: Some(pin("a", NOW.0)), is_of_now: false });
         assert!(matches!(request(&table, command), Err(Stop::Refused(_))));
-        let pause = |paused| Command::PauseCollection(pb::PauseCollection { paused });
+        let pause = |paused| Command::PauseCollection(pb::PauseCollection { paused, trusts_clock: false });
         let table = upgraded_cluster();
         assert!(matches!(request(&table, pause(true)), Ok(Step::Log(_))));
     }

@@ -33,6 +33,10 @@ pub struct Restored {
     pub host: String,
     /// If not, the rows of logins and access keys stay, but let nobody in (RG-27).
     pub has_old_secret: bool,
+    /// These as in [`pb::BackupSettings`].
+    pub newer: Option<pb::NewerBackup>,
+    pub is_read_only: bool,
+    pub skipped_blocks: Vec<pb::BlockIdRange>,
 }
 
 /// What a backup has, for people.
@@ -48,6 +52,7 @@ pub struct Contents {
     pub disks: Vec<Disk>,
     pub grants: u64,
     pub access_keys: usize,
+    pub share_links: usize,
     /// By directory and name.
     pub snapshots: Vec<pb::Pin>,
     pub exports: Vec<pb::Export>,
@@ -87,6 +92,7 @@ pub fn contents(backup: &MemoryTable) -> Result<Contents, TableError> {
         disks: schema::block_services(backup)?.into_iter().map(disk).collect(),
         grants: meta.grants,
         access_keys: schema::count_access_keys(backup)?,
+        share_links: schema::share_links(backup)?.len(),
         snapshots: schema::pins(backup)?,
         exports: schema::exports(backup)?,
         bucket: schema::backup_settings(backup)?.bucket.map(|bucket| BlockServiceId(bucket.block_service)),
@@ -180,8 +186,20 @@ fn new_meta(old: pb::RegistryMetaRow, cluster: ClusterId, now: Time) -> pb::Regi
 }
 
 fn new_settings(old: pb::BackupSettings, restored: &Restored) -> pb::BackupSettings {
-    let unreviewed = pb::UnreviewedRestore { cut: restored.cut.0, has_old_secret: restored.has_old_secret };
-    pb::BackupSettings { restores: restored.restores, unreviewed: Some(unreviewed), ..old }
+    let unreviewed = pb::UnreviewedRestore {
+        cut: restored.cut.0,
+        has_old_secret: restored.has_old_secret,
+        has_missed_newer: false,
+    };
+    pb::BackupSettings {
+        restores: restored.restores,
+        unreviewed: Some(unreviewed),
+        newer: restored.newer,
+        superseded_until: restored.cut.0,
+        is_read_only: restored.is_read_only,
+        skipped_blocks: [&old.skipped_blocks[..], &restored.skipped_blocks].concat(),
+        ..old
+    }
 }
 
 /// Adds the stores, and the groups that they have already. No store founds them (RG-11).

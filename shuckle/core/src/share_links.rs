@@ -79,10 +79,10 @@ fn validate(link: &pb::ShareLink) -> Result<(), pb::Error> {
 }
 
 /// Also deletes the rows of the links that have ended, so an idle cluster logs nothing for them.
-pub(crate) fn add(tx: &mut Tx<'_>, time: Time, link: pb::ShareLink) -> Result<Reply, Stop> {
+pub(crate) fn add(tx: &mut Tx<'_>, time: Time, date: Time, link: pb::ShareLink) -> Result<Reply, Stop> {
     validate(&link)?;
     let latest = time.saturating_add(SHARE_LINK_LIFETIME_MAX + CLOCK_SLACK);
-    if link.expires_at <= time.0 || link.expires_at > latest.0 {
+    if link.expires_at <= date.0 || link.expires_at > latest.0 {
         return Err(RegistryError::Malformed.with("a link ends in the future, and within 366 days").into());
     }
     if schema::share_link(tx, link.id)?.is_some() {
@@ -91,7 +91,7 @@ pub(crate) fn add(tx: &mut Tx<'_>, time: Time, link: pb::ShareLink) -> Result<Re
     let mut ended = Vec::new();
     let mut makers = Vec::new();
     for other in schema::share_links(tx)? {
-        if has_ended(tx, &other, time)? {
+        if has_ended(tx, &other, date)? {
             ended.push(other.id);
         } else {
             makers.push(other.user);

@@ -192,6 +192,8 @@ pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
         replicas: map.replicas,
         level: map.level,
         layouts: map.layouts.clone(),
+        went_back_at: map.went_back_at,
+        calendar: map.calendar.clone(),
         access: map.access.as_ref().map(|access| pb::Access { closed: access.closed, ..Default::default() }),
         ..Default::default()
     }

@@ -19,7 +19,7 @@ use crate::{level, machine, schema, validate};
 /// The last heartbeat of a store.
 #[derive(Debug, Clone)]
 pub(crate) struct StoreHealth {
-    kind: StoreKind,
+    pub(crate) kind: StoreKind,
     pub(crate) host: String,
     pub(crate) address: String,
     boot: u64,
@@ -28,6 +28,7 @@ pub(crate) struct StoreHealth {
     pub(crate) last_seen: Time,
     pub(crate) clock_offset: i64,
     pub(crate) clock_lead: u64,
+    pub(crate) clock: Option<pb::ClockReport>,
     pub(crate) level: u32,
     pub(crate) closed_below: u32,
     pub(crate) birthmark: u64,
@@ -186,6 +187,7 @@ impl Health {
             last_seen: now,
             clock_offset: op.clock_offset,
             clock_lead: op.clock_lead,
+            clock: op.clock,
             level: op.level,
             closed_below: op.closed_below,
             birthmark: op.birthmark,

@@ -259,7 +259,11 @@ pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
         at_most(OLD_POLICIES_MAX, "directories", task.old_policies.len())?;
     }
     if let Some(lost) = &op.lost_directories {
-        lost.of_grants.iter().chain(&lost.of_access_keys).try_for_each(counted_paths)?;
+        lost.of_grants
+            .iter()
+            .chain(&lost.of_access_keys)
+            .chain(&lost.of_followers)
+            .try_for_each(counted_paths)?;
     }
     if let Some(limits) = &op.limits {
         [&limits.nearly_full, &limits.without_parity].into_iter().flatten().try_for_each(counted_paths)?;

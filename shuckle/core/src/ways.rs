@@ -65,7 +65,7 @@ pub fn growth(area: &pb::Area, way: Vec<u64>) -> Option<pb::Area> {
 
 /// The command for the results of [`growth`].
 pub fn command(areas: Vec<pb::Area>) -> pb::RegistryCommand {
-    pb::RegistryCommand { command: Some(Command::SetWays(pb::AreaList { areas })), audit: None }
+    pb::RegistryCommand { command: Some(Command::SetWays(pb::AreaList { areas })), ..Default::default() }
 }
 
 /// The new way comes first. Of the old one, what was found longest ago makes room.

@@ -74,8 +74,11 @@ impl Registry {
         let op = op.clone();
         let health = Arc::clone(&self.inner.health);
         let stopwatch = self.inner.stopwatch;
+        let date = self.inner.shell.consensus.deadline_date();
         let read = move |views: &Views<'_>, time: Time| {
-            views.get(GROUP).map(|view| health.lock().refusal_for_lock(view, &op, stopwatch.now(), time))
+            views
+                .get(GROUP)
+                .map(|view| health.lock().refusal_for_lock(view, &op, stopwatch.now(), date.unwrap_or(time)))
         };
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }

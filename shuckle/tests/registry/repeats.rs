@@ -100,7 +100,7 @@ fn writes(now: u64) -> Vec<Op> {
         })
     };
     let unpin = Op::DeletePin(pb::DeletePin { name: "s".to_owned(), directory, ..Default::default() });
-    let pause = |paused| Op::PauseCollection(pb::PauseCollection { paused });
+    let pause = |paused| Op::PauseCollection(pb::PauseCollection { paused, trusts_clock: false });
     let add = |secret| {
         Op::AddUser(pb::AddUser {
             name: "ann".to_owned(),

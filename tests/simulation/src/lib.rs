@@ -415,7 +415,8 @@ fn run_and_check(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Vi
     if world.kernel.trace.prints() {
         world.common.history.borrow().operations.iter().for_each(|operation| println!("{operation}"));
     }
-    check::run(world, wrong)
+    check::run(world, wrong)?;
+    if wrong.is_empty() { world.go_back() } else { Ok(()) }
 }
 
 fn run_world(seed: u64, options: &Options, trace: Trace) -> Result<Report, Vec<Violation>> {

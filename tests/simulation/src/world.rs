@@ -210,7 +210,7 @@ impl World {
         }
         self.look_at_levels();
         crate::check::readers::watch(self)?;
-        if self.cluster.workload.has_backups() {
+        if self.cluster.workload.has_backups() && !self.disasters.has_gone_back {
             crate::check::backups::watch(self)?;
         }
         if self.ambush && self.kernel.oracle.elections() > elections {

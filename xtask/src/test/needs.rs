@@ -191,6 +191,7 @@ pub const OF_SUITE: &[Need] = &[
                   grep -q '"format_version":57' doc/probe.json"#,
         tests: &["^api::tests::(what_breaks_callers|the_rest_may_grow)"],
     },
+    Need { what: "faketime", probe: "faketime -f +0 true", tests: &["^foreign::cloud::mishaps::"] },
     Need {
         what: "faketime, and a Python with boto3 in EGGS_TEST_PYTHON",
         probe: r#"faketime -f +0 true; "${EGGS_TEST_PYTHON?}" -c 'import boto3, pytest'"#,

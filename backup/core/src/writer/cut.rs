@@ -49,7 +49,7 @@ impl<P: Place> Writer<P> {
         if self.has_news() || !self.newest().is_some_and(is_enough) {
             self.write_manifest(source, cut, round.complete_at).await?;
         }
-        self.tidy(source.now(), round.is_held).await?;
+        self.tidy(source, round.is_held).await?;
         Ok(cut)
     }
 
@@ -100,6 +100,9 @@ impl<P: Place> Writer<P> {
             let first = source.read_registry(op).await.map_err(BackupError::Source)?;
             self.draft.level = first.level;
             self.draft.restores = first.restores;
+            self.draft.superseded_until = first.superseded_until;
+            self.draft.rival_cut = first.rival_cut;
+            self.draft.reign = first.reigns.last().copied().unwrap_or(0);
             self.draft.addresses.clone_from(&first.addresses);
             if first.digest == self.draft.registry_digest {
                 return Ok(());
@@ -154,7 +157,12 @@ impl<P: Place> Writer<P> {
         let mut continued = manifest.clone();
         let mut tail = None;
         if oldest_needed <= manifest.number {
-            tail = self.log.tail(self.plan.sizes.tail_bytes);
+            // Otherwise a quiet cluster would carry the entries before a new base from run to run for ever.
+            let has_new_base = manifest
+                .groups
+                .iter()
+                .any(|group| group.base.is_some_and(|base| base.number == manifest.number));
+            tail = self.log.tail(self.plan.sizes.tail_bytes).filter(|_| !has_new_base);
             let run = self.log.finish(&self.place).await?;
             manifest.log.extend((run.files > 0).then_some(run));
         }

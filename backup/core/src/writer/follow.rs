@@ -8,6 +8,7 @@ use eggs_proto::{GroupId, Message as _, Time, pb};
 
 use super::{Sizes, Writer};
 use crate::error::BackupError;
+use crate::lines::{cursors, has_diverged};
 use crate::place::Place;
 use crate::source::Source;
 
@@ -43,7 +44,7 @@ impl<P: Place> Writer<P> {
     /// # Errors
     /// If the cluster or the place does not answer.
     pub async fn follow(&mut self, source: &impl Source) -> Result<(), BackupError> {
-        self.plan_renewals();
+        self.plan_renewals(source.now());
         let mut waits = 0;
         while waits < SNAPSHOT_WAITS_MAX {
             let is_waiting = self.renew(source).await?;
@@ -69,7 +70,7 @@ impl<P: Place> Writer<P> {
         let mut pass = Pass::default();
         while let Some(&first) = left.first() {
             let op = pb::ReadLog {
-                groups: self.cursors(&left),
+                groups: cursors(left.iter().filter_map(|group| self.groups.get(group))),
                 snapshot: None,
                 cut: cut.0,
                 reader: self.plan.place.0,
@@ -87,20 +88,10 @@ impl<P: Place> Writer<P> {
                 if part.is_gap || part.end.is_some() {
                     left.remove(&group);
                 }
-                self.take_part(group, part, cut, &mut pass).await?;
+                self.take_part(group, part, cut, source.now(), &mut pass).await?;
             }
         }
         Ok(pass)
-    }
-
-    /// Those groups that may have the same leader as the first one.
-    fn cursors(&self, groups: &BTreeSet<GroupId>) -> Vec<pb::LogCursor> {
-        let is_shard = groups.first().and_then(|first| first.shard()).is_some();
-        let alike = groups.iter().filter(|group| group.shard().is_some() == is_shard);
-        let stored = alike.filter_map(|group| self.groups.get(group));
-        stored
-            .map(|group| pb::LogCursor { group: group.group, index: group.index, term: group.term })
-            .collect()
     }
 
     async fn take_part(
@@ -108,9 +99,13 @@ impl<P: Place> Writer<P> {
         group: GroupId,
         part: pb::LogPart,
         cut: Time,
+        now: Time,
         pass: &mut Pass,
     ) -> Result<(), BackupError> {
         let Some(stored) = self.groups.get_mut(&group) else { return Ok(()) };
+        if has_diverged(stored, &part) {
+            return Err(BackupError::Diverged);
+        }
         let is_other_state =
             |end: &pb::LogEnd| part.entries.is_empty() && !stored.hash.is_empty() && end.hash != stored.hash;
         if part.is_gap || part.end.as_ref().is_some_and(is_other_state) {
@@ -133,6 +128,7 @@ impl<P: Place> Writer<P> {
             stored.hash = Bytes::new();
             if stored.log_from == 0 {
                 stored.log_from = self.draft.number;
+                stored.logged_since = now.0;
             }
         }
         if let Some(end) = part.end {
@@ -144,12 +140,15 @@ impl<P: Place> Writer<P> {
         Ok(())
     }
 
-    /// Chooses groups that need the oldest runs, if the log is too long.
-    fn plan_renewals(&mut self) {
-        if !self.renewals.is_empty() || !is_long(&self.draft.log, &self.groups, self.plan.sizes) {
+    /// Chooses groups that need the oldest runs, if the log is too long or too old.
+    fn plan_renewals(&mut self, now: Time) {
+        if !self.renewals.is_empty() {
             return;
         }
-        let mut logged: Vec<_> = self.groups.iter().filter(|(_, stored)| stored.log_from != 0).collect();
+        let sizes = self.plan.sizes;
+        let is_long = is_long(&self.draft.log, &self.groups, sizes);
+        let is_due = |stored: &pb::BackupGroup| is_long && stored.log_from != 0 || is_old(stored, now, sizes);
+        let mut logged: Vec<_> = self.groups.iter().filter(|(_, stored)| is_due(stored)).collect();
         logged.sort_by_key(|(_, stored)| stored.log_from);
         let mut bytes = 0;
         for (&group, stored) in logged.into_iter().take(RENEWED_GROUPS_MAX) {
@@ -182,6 +181,7 @@ impl<P: Place> Writer<P> {
             self.renewals.remove(&group);
             if let Some(stored) = self.groups.get_mut(&group) {
                 base.replace_that_of(stored, renewal);
+                stored.logged_since = source.now().0;
             }
         }
         Ok(is_waiting)
@@ -244,6 +244,10 @@ impl Base {
             }
         }
     }
+}
+
+pub(super) fn is_old(group: &pb::BackupGroup, now: Time, sizes: Sizes) -> bool {
+    group.log_from != 0 && now.since(Time(group.logged_since)) >= sizes.log_age_max
 }
 
 fn base_bytes(group: &pb::BackupGroup) -> u64 {

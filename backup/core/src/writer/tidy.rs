@@ -10,7 +10,9 @@ use eggs_proto::Time;
 use super::Writer;
 use crate::error::BackupError;
 use crate::files::{self, Name};
+use crate::keep::Keep;
 use crate::place::{Listing, Place, delete};
+use crate::source::Source;
 
 impl<P: Place> Writer<P> {
     /// Checks that the place still has this writer's newest manifest, whole and with no later one.
@@ -39,17 +41,13 @@ impl<P: Place> Writer<P> {
     ///
     /// # Errors
     /// As [`Writer::check`].
-    pub async fn tidy(&mut self, now: Time, is_held: bool) -> Result<(), BackupError> {
+    pub async fn tidy(&mut self, source: &impl Source, is_held: bool) -> Result<(), BackupError> {
         let listing = self.check().await?;
         let last = self.draft.number - 1;
         if is_held {
             return Ok(());
         }
-        let cuts =
-            Vec::from_iter(self.manifests.values().map(|manifest| (manifest.number, Time(manifest.cut))));
-        let mut staying = self.plan.keep.staying(&cuts, now);
-        // Even if it is damaged: the next manifest takes its number from it.
-        staying.insert(last);
+        let staying = self.staying(source);
         let kept = self.manifests.values().filter(|manifest| staying.contains(&manifest.number));
         let needed: BTreeSet<(u64, u64)> =
             kept.flat_map(files::runs).map(|run| (run.number, run.id)).collect();
@@ -61,5 +59,19 @@ impl<P: Place> Writer<P> {
         delete(&self.place, unneeded).await?;
         self.manifests.retain(|number, _| staying.contains(number));
         Ok(())
+    }
+
+    /// The numbers of the manifests that the place keeps now.
+    pub(super) fn staying(&self, source: &impl Source) -> BTreeSet<u64> {
+        let cuts =
+            Vec::from_iter(self.manifests.values().map(|manifest| (manifest.number, Time(manifest.cut))));
+        let mut staying = self.plan.keep.staying(&cuts, source.now());
+        // Even if it is damaged: the next manifest takes its number from it.
+        staying.insert(self.draft.number - 1);
+        if let Some(kept_until) = source.review().kept_until {
+            let kept = cuts.iter().filter(|(_, cut)| self.plan.keep != Keep::Newest || *cut <= kept_until);
+            staying.extend(kept.map(|(number, _)| number));
+        }
+        staying
     }
 }

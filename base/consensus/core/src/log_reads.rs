@@ -195,20 +195,24 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             return Ok(None);
         };
         let applied = &replica.applied;
-        if !(start.index..=applied.index).contains(&cursor.index) {
+        let lacks_cursor = Ok(Some(pb::LogPart { lacks_cursor: cursor.index > 0, ..gap(cursor) }));
+        if cursor.index > applied.index {
+            return lacks_cursor;
+        }
+        if cursor.index < start.index {
             return Ok(Some(gap(cursor)));
         }
         let mut part = pb::LogPart { group: cursor.group, term: applied.term, ..Default::default() };
         if cursor.index == applied.index {
             if cursor.term != applied.term {
-                return Ok(Some(gap(cursor)));
+                return lacks_cursor;
             }
         } else {
             if budget.bytes == 0 || budget.entries == 0 {
                 return Ok(None);
             }
             if cursor.term != self.term_at(id, start, cursor.index)? {
-                return Ok(Some(gap(cursor)));
+                return lacks_cursor;
             }
             let entries = self.entries_after(id, cursor.index, applied.index, budget)?;
             let Some(last) = entries.last() else { return Ok(None) };

@@ -1,11 +1,12 @@
 //! A store in its cluster: it joins, registers, follows the map and stops.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use eggs_consensus::{Event, GroupId, GroupStatus, Handle, PeerHandler, Runner};
+use eggs_daemon::directory::Lock;
 use eggs_daemon::meter::Meter;
 use eggs_daemon::registry::{JoinError, MapWatch, Registry};
 use eggs_daemon::server::Routes;
@@ -31,6 +32,8 @@ const HAND_OVER_PAUSE: Duration = Duration::from_millis(20);
 
 /// A map that has not changed is passed on again after this time.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
+/// After a kill, the noted time is at most this old, which is less than a leap.
+const SAVE_CLOCK_INTERVAL: Duration = Duration::from_secs(30);
 /// How many times in a row a heartbeat is sent early while a change of members makes no progress.
 const EAGER_BEATS: u32 = 20;
 
@@ -154,8 +157,8 @@ impl Store {
         secret.gate().learn_level(directory.closed_below());
         let store = directory.store();
         let may_start_empty = || match &shuckle[..] {
-            // The registry itself, without peers: no other store can have a copy.
-            [_] if kind == pb::StoreKind::StoreShuckle => Err(others::NO_OTHER.to_owned()),
+            // The registry itself or a lone `up`, without peers: no other store can have a copy.
+            [_] if kind == pb::StoreKind::StoreShuckle || is_of_up(&data) => Err(others::NO_OTHER.to_owned()),
             _ => {
                 tokio::runtime::Handle::current().block_on(others::have_it(store, &shuckle, &secret, cluster))
             }
@@ -293,15 +296,25 @@ impl Store {
     ) -> BoxFuture<'a, Result<(), StartError>> {
         Box::pin(async move {
             self.reachable_at(advertised);
+            let asked_at = Mutex::new(Instant::now());
+            let answered = |answer: Result<&pb::Registered, &pb::Error>| {
+                if let Ok(pb::Registered { clock: Some(cluster), .. }) = answer {
+                    let age = asked_at.lock().elapsed();
+                    self.handle.with_clock(|clock| clock.follow(cluster, age));
+                }
+                false
+            };
             let report = || {
+                *asked_at.lock() = Instant::now();
                 let reported = reported();
                 async { self.report(advertised, reported.await, &joined.map).await }
             };
             let registered = || tracing::info!(store = %self.handle.store(), host = self.host, "registered");
-            let heartbeat = joined.registry.heartbeat_with_news(report, registered, &self.news, stop);
+            let heartbeat = joined.registry.beat(report, registered, answered, &self.news, stop);
             tokio::select! {
                 result = heartbeat => result?,
                 () = self.follow(joined.map.clone()) => {}
+                () = self.keep_saving_clock() => {}
                 why = self.handle.stopped() => {
                     let why = why.unwrap_or_else(|| "it was asked to".to_owned());
                     return Err(StartError::Failed { name: self.name, why });
@@ -310,6 +323,14 @@ impl Store {
             self.hand_over().await;
             Ok(())
         })
+    }
+
+    async fn keep_saving_clock(&self) {
+        loop {
+            let handle = self.handle.clone();
+            let _ = tokio::task::spawn_blocking(move || handle.save_clock()).await;
+            tokio::time::sleep(SAVE_CLOCK_INTERVAL).await;
+        }
     }
 
     /// Does what each map says, and repeats it at intervals, because a replica may exist now that did not before.
@@ -376,6 +397,7 @@ impl Store {
             slow_transactions: reported.slow,
             boot: self.boot,
             clock_lead: u64::try_from(self.handle.clock_lead().as_nanos()).unwrap_or(u64::MAX),
+            clock: Some(self.handle.with_clock(|clock| clock.report())),
             level: LEVEL,
             full,
             closed_below: self.directory.lock().closed_below(),
@@ -439,6 +461,14 @@ fn changing(led: &[pb::LedGroup], map: &pb::ClusterMapReply) -> Option<u64> {
     led.iter().filter(differs).fold(None, |mark, led| {
         let sent: u64 = led.progress.iter().map(|progress| progress.snapshot_sent).sum();
         Some(mark.unwrap_or(0).wrapping_add(led.conf_index).wrapping_add(sent).wrapping_add(1))
+    })
+}
+
+/// Whether `eggsctl up` runs this store as its only host. It then names the registries of all other hosts, if there are any.
+fn is_of_up(store: &Path) -> bool {
+    store.parent().is_some_and(|above| {
+        DataDirectory::peek(above, "embedded").is_ok_and(|cluster| cluster.is_some())
+            && Lock::take(above).is_err()
     })
 }
 

@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use eggs_consensus_core::reads::{Ended, Readable, Unconfirmed, Waiting};
 use eggs_consensus_core::{Grant, GroupId, Now, Proposal, ProposalId, ProposeError};
-use eggs_daemon::clock::wall;
 use eggs_machine::group;
 use eggs_proto::SessionId;
 
@@ -43,7 +42,7 @@ struct Groups<'a> {
 
 impl Readable<Box<dyn Reading>> for Groups<'_> {
     fn confirm(&mut self, group: GroupId) -> Result<Grant, ProposeError> {
-        self.replicas.read(group, Now { monotonic: self.started.elapsed(), wall: wall() })
+        self.replicas.read(group, Now { monotonic: self.started.elapsed(), wall: self.shared.clock.date() })
     }
 
     fn run(&mut self, reading: &mut Box<dyn Reading>) -> BTreeSet<GroupId> {

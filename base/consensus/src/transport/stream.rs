@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use eggs_daemon::clock::wall;
 use eggs_proto::{StoreId, pb};
 use eggs_wire::Socket;
 use futures_util::StreamExt as _;
@@ -115,7 +114,7 @@ impl Intake {
                 self.snapshots.increment(u64::from(last));
             }
         }
-        let (came, wall) = (Instant::now(), wall());
+        let (came, wall) = (Instant::now(), self.shared.clock.date());
         let units = (bytes / ROOM_UNIT + 1).min(ROOM_UNITS);
         let units = u32::try_from(units).unwrap_or(u32::MAX);
         let room = Arc::clone(&self.room).acquire_many_owned(units).await;

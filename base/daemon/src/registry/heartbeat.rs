@@ -63,7 +63,11 @@ impl Registry {
         self.beat(report, registered, answered, &Notify::new(), stop).await
     }
 
-    async fn beat<F: Future<Output = Op>>(
+    /// With both answers and news.
+    ///
+    /// # Errors
+    /// As [`heartbeat`](Registry::heartbeat).
+    pub async fn beat<F: Future<Output = Op>>(
         &self,
         mut report: impl FnMut() -> F,
         registered: impl FnOnce(),

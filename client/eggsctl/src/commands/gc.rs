@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use eggs_client::upkeep::Upkeep;
-use eggs_report::{Collection, Job, heard_map, old_policies};
+use eggs_report::{Collection, Job, doubts, heard_map, old_policies};
 use eggs_trees::path::{escape, quoted};
 use eggs_trees::{About, ClusterPath, Event};
 use serde::Serialize;
@@ -32,7 +32,7 @@ pub struct Gc {
 enum GcCommand {
     /// Print how much was removed, how much is due, and how much only snapshots keep
     Status(GcStatus),
-    /// Look for what is due now, instead of waiting for the next regular scan. This also ends a pause, such as that after a restore
+    /// Look for what is due now, instead of waiting for the next regular scan. This also ends a pause, and the doubt after a restore or a copy
     Run(GcRun),
     /// Remove nothing, and let nothing expire, until `gc run`
     Pause(SecretArgs),
@@ -49,6 +49,12 @@ struct GcRun {
     /// Remove nothing, but print every name that is due, with its size
     #[arg(long)]
     dry_run: bool,
+    /// Declare the hosts' clocks right, after `status` has reported that they jumped. If they are ahead, locks and history end early
+    #[arg(long, conflicts_with = "dry_run")]
+    trust_clock: bool,
+    /// Give up the changes that only a backup has, after `status` has reported it
+    #[arg(long, conflicts_with_all = ["dry_run", "trust_clock"])]
+    discard_newer: bool,
     #[command(flatten)]
     json: JsonFlag,
     #[command(flatten)]
@@ -124,7 +130,12 @@ impl GcRun {
         let map = heard_map(&client).await?;
         if map.collection_paused {
             client = context.new_admin(&self.secret).await?;
-            client.pause_collection(false).await?;
+            let mut consent = doubts::Consent::default();
+            consent.trusts_clock = self.trust_clock;
+            consent.discards_newer = self.discard_newer;
+            for ended in doubts::end(&client, consent).await? {
+                context.out.remark(format_args!("accepted that {ended}"));
+            }
         }
         let words = escape(self.path.as_bytes());
         let job = Upkeep::new(&client).put_collection(directory, &words).await.about(&self.path)?;

@@ -108,7 +108,7 @@ impl Log {
                 break;
             };
             let [from, to] = other_names(&version);
-            let row = Row {
+            let mut row = Row {
                 from: places.path(from).await.about(path)?,
                 to: places.path(to).await.about(path)?,
                 command: command(path, &version, can_undelete),
@@ -118,7 +118,11 @@ impl Log {
             };
             match self.json.json {
                 true => out.json_row(&json(path, row))?,
-                false => self.print(&row, &zone, out)?,
+                false => {
+                    row.version.created_at = trees.client().date_of(row.version.created_at);
+                    row.version.died_at = row.version.died_at.map(|at| trees.client().date_of(at));
+                    self.print(&row, &zone, out)?;
+                }
             }
             if let Earlier::Unread(error) = earlier {
                 return Err(error.into());

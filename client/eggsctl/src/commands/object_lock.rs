@@ -74,7 +74,7 @@ impl ObjectLock {
         let mut change = LockChange::default();
         if let Some(lasts) = self.lasts {
             // S3 shows dates in milliseconds, and its clients must be able to repeat what they were shown.
-            let until = client.now().saturating_add(lasts).0.next_multiple_of(SECOND_NS);
+            let until = client.sure_date().await?.saturating_add(lasts).0.next_multiple_of(SECOND_NS);
             change = change.until(Time(until));
         }
         if let Some(hold) = self.hold {

@@ -237,6 +237,9 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
         }
         out.line(format_args!("note: {}", will_go(estimate)))?;
     }
+    for note in age_notes(&changed.policies.own) {
+        out.line(format_args!("note: {note}"))?;
+    }
     for note in space_notes(&changed.policies.own) {
         out.line(format_args!("note: {note}"))?;
     }
@@ -246,6 +249,21 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
         ))?;
     }
     Ok(())
+}
+
+/// Says each age that destroys in words, since `6m` may be meant as months.
+fn age_notes(policies: &Policies) -> impl Iterator<Item = String> {
+    let keep_ns = policies.retention.as_ref().and_then(|retention| retention.kept?.keep_ns);
+    let ages = [
+        (Lifetime::Expire.in_policies(policies), "expire deletes living files that were written"),
+        (Lifetime::Noncurrent.in_policies(policies), "noncurrent ends the versions that were replaced"),
+        (keep_ns, "keep lets go of what was deleted"),
+    ];
+    let now = times::now();
+    ages.into_iter().filter_map(move |(age, what)| {
+        let limit = now.0.checked_sub(age.filter(|&age| age > 0)?)?;
+        Some(format!("{what} before {}", times::in_words(eggs_proto::Time(limit), now)))
+    })
 }
 
 /// People expect `expire` and `noncurrent` to free space at once.

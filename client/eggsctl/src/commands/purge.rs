@@ -1,7 +1,6 @@
 //! `purge`: removes deleted entries for good.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use eggs_trees::{ClusterPath, ErrorKind, Moment, Progress, PurgeOnly, PurgeOptions, Purged, times};
@@ -30,9 +29,9 @@ use crate::progress;
 #[derive(Debug, Args)]
 #[command(after_help = format!("Times are {}.", times::FORMS))]
 pub struct Purge {
-    /// Only what was deleted longer ago than this: 30d, 12h
-    #[arg(long, value_name = "AGE", value_parser = crate::moment::typed_age, conflicts_with = "before")]
-    older_than: Option<Duration>,
+    /// Only what was deleted longer ago than this: 12h, 30d, 6mo (6m is minutes), or before a date
+    #[arg(long, value_name = "AGE", value_parser = crate::moment::typed_ago, conflicts_with = "before")]
+    older_than: Option<Moment>,
     /// Only what was deleted before this time
     #[arg(long, value_name = "TIME", value_parser = crate::moment::typed)]
     before: Option<Moment>,
@@ -90,20 +89,19 @@ impl Purge {
             false => context.trees().await?,
         };
         let trees = trees.progress(&progress);
-        let before = match &self.before {
+        let before = match self.before.as_ref().or(self.older_than.as_ref()) {
             Some(before) => Some(before.limit(trees.client(), std::slice::from_ref(&self.path)).await?),
             None => None,
         };
+        let client = trees.client();
+        let when = before
+            .map(|at| format!(" deleted before {}", times::in_words(client.date_of(at), client.date())));
         let only = self.only.map(|only| match only {
             Only::Name => PurgeOnly::Name,
             Only::Below => PurgeOnly::Below,
         });
-        let options = PurgeOptions::new()
-            .older_than(self.older_than)
-            .before(before)
-            .only(only)
-            .dry_run(!self.yes)
-            .break_locks(self.break_locks);
+        let options =
+            PurgeOptions::new().before(before).only(only).dry_run(!self.yes).break_locks(self.break_locks);
         let (purged, error) = match progress::beside(&progress, trees.purge(&self.path, &options)).await {
             Ok(purged) => (purged, None),
             Err(failed)
@@ -116,7 +114,7 @@ impl Purge {
         };
         let Purged { names, files, directories, refused, shared_files, shared_bytes, .. } = purged;
         let freed_bytes = purged.bytes.saturating_sub(shared_bytes);
-        let words = self.summary(&purged, error.is_some());
+        let words = self.summary(&purged, &when.unwrap_or_default(), error.is_some());
         if self.json.json {
             let path = JsonPath::of(self.path.as_bytes());
             context.out.json(&JsonReport {
@@ -142,7 +140,7 @@ impl Purge {
         }
     }
 
-    fn summary(&self, purged: &Purged, has_failed: bool) -> String {
+    fn summary(&self, purged: &Purged, when: &str, has_failed: bool) -> String {
         let Purged { names, files, directories, shared_files, shared_bytes, .. } = *purged;
         let counted = counts([
             (files, "file", "files"),
@@ -151,8 +149,8 @@ impl Purge {
         ]);
         let freed_bytes = purged.bytes.saturating_sub(shared_bytes);
         let counted = counted.map(|counted| match freed_bytes {
-            0 => counted,
-            _ => format!("{counted}, which frees {}", size(freed_bytes)),
+            0 => format!("{counted}{when}"),
+            _ => format!("{counted}{when}, which frees {}", size(freed_bytes)),
         });
         let words = match (counted, self.yes) {
             (Some(counted), true) if shared_files > 0 => format!(
@@ -163,7 +161,8 @@ impl Purge {
             (Some(counted), true) => format!("purged {counted}"),
             (Some(counted), false) => format!("would purge {counted}; add --yes to confirm"),
             (None, _) if has_failed => "nothing can be purged".to_owned(),
-            (None, _) => "nothing to purge".to_owned(),
+            (None, _) if when.is_empty() => "nothing to purge".to_owned(),
+            (None, _) => format!("nothing to purge that was{when}"),
         };
         let verb = if self.yes { "spared" } else { "would spare" };
         let spared = purged.spared().into_iter().map(|spared| {

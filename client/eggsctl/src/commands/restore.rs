@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser as _};
-use eggs_backup::Progress;
+use eggs_backup::{Error, Line, Prepared, Progress};
 use eggs_cloud::Address;
 use eggs_trees::times::{self, Typed};
 
@@ -27,6 +27,8 @@ use crate::{prompt, restoring};
 /// It first checks the whole backup, and prints what it will do. Without --yes it then asks, or ends if there is no terminal. If it is
 /// interrupted, run it again. A bucket needs its credentials and EGGS_BUCKET_KEY in the environment.
 ///
+/// To rehearse it, or to fetch a file from an older backup, add --read-only and a new --data directory. The cluster can go on running.
+///
 /// Example: eggsctl restore /mnt/a /mnt/b /mnt/c /mnt/d --data /srv/eggs
 #[derive(Debug, Args)]
 pub struct Restore {
@@ -41,6 +43,12 @@ pub struct Restore {
     /// The secret of the old cluster, with which logins and access keys stay valid [default: secret in the data directory, else a new one]
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
+    /// Make a cluster that can only be read, and change nothing on the disks or in the bucket
+    #[arg(long, requires = "data")]
+    read_only: bool,
+    /// Which line of backups to take, if several compete. They are listed then
+    #[arg(long, value_name = "N")]
+    line: Option<usize>,
     /// Do it without asking
     #[arg(short, long)]
     yes: bool,
@@ -58,9 +66,8 @@ enum Place {
 
 impl Restore {
     pub async fn run(self, context: &Context) -> Outcome {
-        let restore = self.request()?;
         let progress = Progress::default();
-        let prepared = restoring::showing(&progress, restore.prepare(&progress)).await?;
+        let prepared = self.prepare(context, &progress).await?;
         let plan = prepared.plan().clone();
         let out = &context.out;
         if !self.json.json {
@@ -78,6 +85,26 @@ impl Restore {
         }
     }
 
+    /// Asks for a line if several compete.
+    async fn prepare(&self, context: &Context, progress: &Progress) -> Outcome<Prepared> {
+        let mut restore = self.request()?;
+        let preparing = async {
+            match restore.prepare(progress).await {
+                Err(Error::SeveralLines(lines)) if self.may_ask() => Ok(Err(lines)),
+                prepared => prepared.map(Ok),
+            }
+        };
+        match restoring::showing(progress, preparing).await? {
+            Ok(prepared) => return Ok(prepared),
+            Err(lines) => restore.line = Some(ask_for_line(context, &lines).await?),
+        }
+        Ok(restoring::showing(progress, restore.prepare(progress)).await?)
+    }
+
+    fn may_ask(&self) -> bool {
+        !self.yes && !self.json.json && std::io::stdin().is_terminal()
+    }
+
     fn request(&self) -> Outcome<eggs_backup::Restore> {
         let mut disks = Vec::new();
         let mut addresses = Vec::new();
@@ -91,19 +118,39 @@ impl Restore {
         let buckets =
             eggs_embedded::open_buckets(&addresses, &self.cloud).map_err(|why| Failure::refused("", why))?;
         let data = data_directory(self.data.as_deref())?;
-        Ok(eggs_backup::Restore { data, disks, buckets, at, secret_file: self.secret_file.clone() })
+        Ok(eggs_backup::Restore {
+            data,
+            disks,
+            buckets,
+            at,
+            secret_file: self.secret_file.clone(),
+            line: self.line,
+            is_read_only: self.read_only,
+        })
     }
 
     /// False if there is nobody to ask.
     async fn is_confirmed(&self) -> Outcome<bool> {
-        if self.yes || self.json.json || !std::io::stdin().is_terminal() {
-            return Ok(self.yes);
+        if self.read_only || !self.may_ask() {
+            return Ok(self.yes || self.read_only);
         }
         match prompt::yes("Restore the cluster?").await? {
             true => Ok(true),
             false => Err(Failure::refused("", "not confirmed: nothing was changed")),
         }
     }
+}
+
+async fn ask_for_line(context: &Context, lines: &[Line]) -> Outcome<usize> {
+    context.out.line("Several lines of backups compete, and each may have changes that the others lack:")?;
+    lines.iter().try_for_each(|line| context.out.line(format_args!("  {line}")))?;
+    context.out.flush()?;
+    for line in lines {
+        if prompt::yes(&format!("Take line {}?", line.number)).await? {
+            return Ok(line.number);
+        }
+    }
+    Err(Failure::refused("", "no line was chosen: nothing was changed"))
 }
 
 /// For clap. A bucket may be written as for `up --disk`.

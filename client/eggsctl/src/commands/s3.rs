@@ -180,7 +180,7 @@ impl KeyAdd {
             let keep = keep
                 .filter(|&keep| keep != eggs_proto::retention::ALL_TIME)
                 .map_or("good".to_owned(), |keep| {
-                    humantime::format_duration(std::time::Duration::from_nanos(keep)).to_string()
+                    times::duration_text(std::time::Duration::from_nanos(keep))
                 });
             out.remark(format_args!(
                 "deleted and replaced objects are kept for {keep}, and take space; `eggsctl policy set PATH keep=…` changes that"

@@ -60,7 +60,7 @@ enum ShareCommand {
 
 fn lifetime(text: &str) -> Result<Duration, String> {
     let lifetimes = Duration::from_secs(1)..=SHARE_LINK_LIFETIME_MAX;
-    let lifetime = Some(crate::moment::typed_age(text)?).filter(|lifetime| lifetimes.contains(lifetime));
+    let lifetime = Some(crate::moment::typed_lifetime(text)?).filter(|lifetime| lifetimes.contains(lifetime));
     lifetime.ok_or_else(|| "must be from 1s to 366d".to_owned())
 }
 

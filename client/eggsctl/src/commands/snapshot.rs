@@ -177,7 +177,7 @@ impl SnapshotRemove {
 
 /// The value of `--for`.
 fn lifetime(text: &str) -> Result<Duration, String> {
-    match moment::typed_age(text)? {
+    match moment::typed_lifetime(text)? {
         lasts if lasts <= moment::AHEAD_MAX => Ok(lasts),
         _ => Err("at most 100 years; without --for, a snapshot stays until you remove it".to_owned()),
     }
@@ -197,8 +197,11 @@ impl SnapshotCreate {
         } else {
             (trees.create_snapshot(&self.name, &self.path, &options).await?, None)
         };
-        let lock = locked_until
-            .map(|until| format!("; it is locked until {}", times::local(until, &TimeZone::system())));
+        let when = |until| times::in_words(until, trees.client().date());
+        let end = match locked_until {
+            Some(until) => Some(format!("; it is locked until {}", when(until))),
+            None => made.until.map(|until| format!("; it ends at {}", when(until))),
+        };
         if Typed::parse(&made.name).is_ok() {
             warn(&moment::is_a_time(&made.name));
         }
@@ -209,7 +212,7 @@ impl SnapshotCreate {
                 escape(made.name.as_bytes()),
                 quoted(Moment::of_snapshot(&made.name)),
                 times::rfc3339(made.instant),
-                lock.unwrap_or_default()
+                end.unwrap_or_default()
             )),
         }
     }

@@ -194,6 +194,9 @@ impl Up {
         if let Some(what) = cluster.awaited() {
             eprintln!("eggsctl: up: this host runs, but the cluster still waits for its other hosts: {what}");
         }
+        for doubt in Box::pin(cluster.doubts()).await {
+            eprintln!("eggsctl: up: {doubt}");
+        }
         let seconds = started.elapsed().as_secs_f64();
         let is_open = cluster.is_open();
         let hosts = cluster.hosts().filter(|_| cluster.replicas() > 1);

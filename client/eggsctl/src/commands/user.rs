@@ -128,7 +128,11 @@ enum Lifetime {
 }
 
 fn lifetime(text: &str) -> Result<Lifetime, String> {
-    if text == "never" { Ok(Lifetime::Endless) } else { crate::moment::typed_age(text).map(Lifetime::Of) }
+    if text == "never" {
+        Ok(Lifetime::Endless)
+    } else {
+        crate::moment::typed_lifetime(text).map(Lifetime::Of)
+    }
 }
 
 impl Lifetime {
@@ -185,13 +189,13 @@ impl User {
             }
             UserCommand::Set(UserSet { name, settings, no_owner, secret }) => {
                 let client = context.admin(&secret).await?;
-                let settings = settings.at(client.now());
+                let settings = settings.at(client.date());
                 let settings = if no_owner { settings.owner(None) } else { settings };
                 Ok(client.change_user(&name, &settings).await.about(&name)?)
             }
             UserCommand::Renew { name, expires, secret } => {
                 let client = context.admin(&secret).await?;
-                let expiry = expires.map(|lifetime| lifetime.end(client.now()));
+                let expiry = expires.map(|lifetime| lifetime.end(client.date()));
                 let login = client.renew_user_with(&name, expiry).await.about(&name)?;
                 print_login(context, &login, &name, "eggsctl login")
             }
@@ -208,7 +212,7 @@ impl UserAdd {
     async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let role = self.role.map_or(ClusterRole::Gateway, Into::into);
-        let settings = self.settings.at(client.now());
+        let settings = self.settings.at(client.date());
         let login = client.add_user_with(&self.name, role, &settings).await.about(&self.name)?;
         let taker = if self.gateway { "eggs-s3 --login-file" } else { "eggsctl login" };
         print_login(context, &login, &self.name, taker)
@@ -248,17 +252,17 @@ impl UserList {
         } else if users.is_empty() {
             context.out.line("no users")
         } else {
-            let rows = users.iter().map(|user| row(user, client.now()));
+            let rows = users.iter().map(|user| row(user, client.now(), client.date()));
             context.out.line(table(["NAME", "ROLE", "ADDED", "USED", "EXPIRES", "OWNER"], &[], rows))
         }
     }
 }
 
-fn row(user: &Account, now: Time) -> [String; 6] {
+fn row(user: &Account, now: Time, date: Time) -> [String; 6] {
     let expires = match user.expires_at {
         None => "never".to_owned(),
-        Some(at) if at <= now => "expired".to_owned(),
-        Some(at) => format!("in {}", eggs_proto::text::short_duration(at.since(now).as_secs())),
+        Some(at) if at <= date => "expired".to_owned(),
+        Some(at) => format!("in {}", eggs_proto::text::short_duration(at.since(date).as_secs())),
     };
     [
         user.name.clone(),

@@ -101,6 +101,10 @@ fn warnings(map: &pb::ClusterMapReply) -> Vec<String> {
             finding.kind,
             Kind::DirectoryLost
                 | Kind::Restored
+                | Kind::FollowerStopped
+                | Kind::Copy
+                | Kind::NewerBackup
+                | Kind::ClockSettling
                 | Kind::QuotaNearlyFull
                 | Kind::SlowDisk
                 | Kind::LayoutTooWide

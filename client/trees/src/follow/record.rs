@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use eggs_client::{Client, Directory, Key};
 use eggs_proto::settings::FOLLOWER_KEY;
-use eggs_proto::{ClusterId, InodeId, Time};
+use eggs_proto::{InodeId, Time};
 use serde::{Deserialize, Serialize};
 
 use super::source::Settled;
@@ -18,11 +18,19 @@ pub(super) const CLAIMED_EVERY: Duration = Duration::from_secs(10);
 const CLAIMED_FOR: Duration = Duration::from_secs(60);
 /// A key has at most 4 KiB.
 const PATH_BYTES_MAX: usize = 1024;
+const PROBLEM_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Source {
     pub(super) cluster: String,
     pub(super) path: String,
+    /// As in the map of that cluster.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) went_back_at_ns: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -31,6 +39,9 @@ pub(super) struct Stored {
     /// Changes of the destination after this instant are not those of a follower.
     pub(super) own_until_ns: u64,
     complete: Option<Complete>,
+    /// For `status`: why the last round was not complete.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) problem: String,
 }
 
 /// The last complete round.
@@ -95,18 +106,19 @@ impl Record {
     pub(super) async fn read(
         client: &Client,
         directory: &Directory,
-        cluster: ClusterId,
+        source: &Client,
         from: &ClusterPath,
     ) -> Result<Record> {
         let key = directory.key(FOLLOWER_KEY).about(FOLLOWER_KEY)?;
         let found = key.get().await.about(FOLLOWER_KEY)?;
+        let went_back_at_ns = source.cluster_map().await.about(from)?.went_back_at;
         let mut path = escape_exactly(from.as_bytes());
         path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
         Ok(Record {
             client: client.clone(),
             key,
             number: found.as_ref().map_or(0, |found| found.number),
-            source: Source { cluster: cluster.to_string(), path },
+            source: Source { cluster: source.cluster_id().to_string(), path, went_back_at_ns },
             stored: found.and_then(|found| serde_json::from_slice(&found.value).ok()),
         })
     }
@@ -122,15 +134,31 @@ impl Record {
 
     /// Records that the changes of the next [`CLAIMED_FOR`] are those of this round.
     pub(super) async fn claim(&mut self) -> Result {
-        self.put(self.client.now().saturating_add(CLAIMED_FOR), self.complete()).await
+        let own_until_ns = self.client.now().saturating_add(CLAIMED_FOR).0;
+        let problem = self.stored.as_ref().map(|stored| stored.problem.clone()).unwrap_or_default();
+        self.put(Stored { source: self.source.clone(), own_until_ns, complete: self.complete(), problem })
+            .await
     }
 
     pub(super) async fn finish(&mut self, complete: Complete) -> Result {
-        self.put(complete.ended(), Some(complete)).await
+        let source = self.source.clone();
+        self.put(Stored {
+            source,
+            own_until_ns: complete.ended_ns,
+            complete: Some(complete),
+            problem: String::new(),
+        })
+        .await
     }
 
-    async fn put(&mut self, own_until: Time, complete: Option<Complete>) -> Result {
-        let stored = Stored { source: self.source.clone(), own_until_ns: own_until.0, complete };
+    /// Records why the round is not complete, if the directory is a copy already.
+    pub(super) async fn note_problem(&mut self, problem: &str) -> Result {
+        let Some(stored) = self.stored.clone() else { return Ok(()) };
+        let problem = problem[..problem.floor_char_boundary(PROBLEM_BYTES_MAX)].to_owned();
+        self.put(Stored { problem, ..stored }).await
+    }
+
+    async fn put(&mut self, stored: Stored) -> Result {
         let value = serde_json::to_vec(&stored).map_err(std::io::Error::from).about(FOLLOWER_KEY)?;
         self.number = self.key.clone().if_number(self.number).put(value).await.about(FOLLOWER_KEY)?;
         self.stored = Some(stored);

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The key that the follower at work holds.
-const HOLDER_KEY: &str = ".follower";
+pub(super) const HOLDER_KEY: &str = ".follower";
 const MADE_BY: &str = "sync --follow";
 /// How long a snapshot keeps what a confirmed round replaces.
 const FORMER_STATE_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -113,6 +113,9 @@ impl Replica {
                 "it is a copy from cluster {}, and the source is cluster {}. If that was restored from a backup, the copy may be newer",
                 former.cluster, source.cluster
             )));
+        }
+        if former.went_back_at_ns != source.went_back_at_ns {
+            return Ok(Some("the source has lost changes, by `recover` or an older copy of its data, so the copy may be newer".to_owned()));
         }
         if former.path != source.path {
             return Ok(Some(format!("it is a copy of {}, not of {}", former.path, source.path)));

@@ -121,7 +121,7 @@ async fn list(caller: Caller) -> Result<Json<Value>> {
 
 fn expiry(client: &Client, seconds: Option<u32>) -> Expiry {
     let lifetime = seconds.map(|seconds| Duration::from_secs(seconds.into()));
-    lifetime.map_or(Expiry::Never, |lifetime| Expiry::At(client.now().saturating_add(lifetime)))
+    lifetime.map_or(Expiry::Never, |lifetime| Expiry::At(client.date().saturating_add(lifetime)))
 }
 
 async fn add(caller: Caller, Input(user): Input<NewUser>) -> Result<Json<Value>> {

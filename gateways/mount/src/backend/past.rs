@@ -20,7 +20,9 @@ use crate::dispatch::Mount;
 
 /// What a name in `.eggs/at` leads to. A name that can be read as a time is one.
 pub(crate) async fn at(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> {
-    let read = |time| (cluster.read_time)(time, cluster.client.now());
+    let client = &cluster.client;
+    let as_date = |time| (cluster.read_time)(time, client.date()).map(|date| client.instant_at(date));
+    let read = |time| as_date(time).or_else(|| (cluster.read_time)(time, client.now()));
     let Some(at) = std::str::from_utf8(name).ok().and_then(read) else {
         return snapshot(cluster, name).await;
     };

@@ -48,7 +48,7 @@ fn asked_under(call: &Call, policy: Option<u64>) -> S3Result<Option<Asked>> {
     let date = header(UNTIL).map(|text| Timestamp::parse(TimestampFormat::DateTime, text)).transpose();
     let date = date.map_err(|_| s3_error!(InvalidArgument, "{UNTIL} is not a date of ISO 8601"))?;
     let retention = Retention { mode: header(MODE), until: date.as_ref().map(time_of) };
-    Asked::of(retention, header(LEGAL_HOLD), policy, call.caller.client.now()).s3()
+    Asked::of(retention, header(LEGAL_HOLD), policy, call.caller.client.date()).s3()
 }
 
 fn has_headers(call: &Call) -> bool {
@@ -87,7 +87,9 @@ pub(super) async fn apply(
     file: InodeId,
 ) -> S3Result<()> {
     let client = &call.caller.client;
-    let Some(lock) = Asked::or_default(asked, policy_of(directory), client.now()) else { return Ok(()) };
+    // After a long rest, the cluster may doubt a right clock. The request's signature has confirmed that of this host.
+    let now = client.date().max(eggs_daemon::clock::wall());
+    let Some(lock) = Asked::or_default(asked, policy_of(directory), now) else { return Ok(()) };
     let mut change = LockChange::default().until(Time(lock.until));
     if lock.has_legal_hold {
         change = change.legal_hold(true);
@@ -197,7 +199,7 @@ impl Lockable {
                 "a directory, or a file of a snapshot, has no object lock"
             ));
         };
-        if !version.state().is_locked(call.caller.client.now()) {
+        if !version.state().is_locked(call.caller.client.date()) {
             lock::check_enabled(policy).s3()?;
         }
         Ok(Lockable { version, policy })
@@ -224,7 +226,7 @@ pub async fn put_retention(
         until: retain_until_date.as_ref().map(time_of),
     };
     if let Some(until) =
-        retention.change(found.version.state(), found.policy, call.caller.client.now()).s3()?
+        retention.change(found.version.state(), found.policy, call.caller.client.date()).s3()?
     {
         found.change(call, LockChange::default().until(until)).await?;
     }

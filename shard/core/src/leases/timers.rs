@@ -102,7 +102,7 @@ impl Timers {
             ends.iter().flat_map(|(&shard, ops)| ops.chunks(LOCK_OPS_MAX).map(move |ops| (shard, ops)));
         batches
             .map(|(shard, ops)| {
-                (shard, pb::ShardCommand { ops: ops.to_vec(), by: String::new(), reach: None })
+                (shard, pb::ShardCommand { ops: ops.to_vec(), by: String::new(), reach: None, date: 0 })
             })
             .collect()
     }

@@ -16,7 +16,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockVersion) -> Answ
     let (directory, mut row) = context.directory_of_versions(op.directory)?;
     let version = context.version(directory, entry)?;
     let before = version.state();
-    let state = changed(before, op, context.time)?;
+    let state = changed(before, op, context.lock_date())?;
     // The collector has not planned for the end of a legal hold, which has no date.
     let is_released = before.has_legal_hold && !state.has_legal_hold && matches!(version, Version::Dead(..));
     context.set_version_state(directory, version, state)?;

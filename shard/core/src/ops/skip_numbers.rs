@@ -4,11 +4,12 @@
 //! A restore skips numbers, too (BK-4). That holds at every level: the backup may be from just before the shard was raised, and the only
 //! replica that applies the command is the restored one. Ids of leases are instants, so they need no gap.
 
+use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{DIRECTORIES_SKIPPED_BY_RESTORE, LEVEL_LOANS, NUMBER_END};
-use eggs_proto::pb;
+use eggs_proto::{BlockId, ShardId, pb};
 
 use super::take_numbers::GIVES_NUMBERS;
-use crate::context::{Answer, Context, done};
+use crate::context::{Answer, Context, done, read_meta};
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SkipNumbers) -> Answer {
     let gives_numbers = context.has_past() && context.shard == GIVES_NUMBERS;
@@ -28,4 +29,19 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SkipNumbers) -> Answ
         meta.next_number = meta.next_number.saturating_add(op.count()).min(NUMBER_END);
     }
     done()
+}
+
+/// The ids of blocks that a restore has just left out. The old cluster has given them to the blocks that it wrote after its backup.
+///
+/// # Errors
+/// If the state cannot be read.
+pub fn skipped_blocks(
+    shard: ShardId,
+    view: &dyn Table,
+    restores: u32,
+) -> Result<pb::BlockIdRange, TableError> {
+    let next = read_meta(view)?.next_block;
+    let first = next.saturating_sub(pb::SkipNumbers { restores }.count());
+    let base = BlockId::new(shard, 0).0;
+    Ok(pb::BlockIdRange { start: base.saturating_add(first), end: base.saturating_add(next) })
 }

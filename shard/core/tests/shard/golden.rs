@@ -28,6 +28,7 @@ fn sample() -> Shard {
         }],
         by: String::new(),
         reach: None,
+        date: 0,
     };
     let results = shard.apply(&choose(start(directory, Some(blocks_span(0, 10, 1, 1, 1))), &[2, 7], &[]));
     let file = eden(answer(&results[0]).unwrap());
@@ -82,6 +83,7 @@ fn sample_of_the_past() -> Shard {
         ops: vec![pb::ChosenOp { op, cookie: 6, ..Default::default() }],
         by: String::new(),
         reach: None,
+        date: 0,
     });
     shard
 }

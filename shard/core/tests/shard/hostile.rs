@@ -715,7 +715,7 @@ proptest! {
             under_spread: false,
             block_services,
             refused: None, ..Default::default() });
-        let command = pb::ShardCommand { ops: ops.collect(), by: String::new(), reach: None };
+        let command = pb::ShardCommand { ops: ops.collect(), by: String::new(), reach: None, date: 0 };
         // Nobody has the key of a block service that was made up.
         let signed = eggs_shard_core::sign(&mut shard.apply_unsigned(&command.encode_to_vec()), &shard.cluster);
         prop_assert!(signed.err().is_none_or(|error| error.code == ShardError::Busy.code()));
@@ -738,7 +738,7 @@ fn the_end_of_time_is_survived() {
         op: Some(pb::WriteOp { op: Some(put_small(ROOT, "a", b"", pb::Replace::File)) }),
         ..Default::default()
     };
-    let command = pb::ShardCommand { ops: vec![op; 3], by: String::new(), reach: None };
+    let command = pb::ShardCommand { ops: vec![op; 3], by: String::new(), reach: None, date: 0 };
     let mut tx = Tx::new(&shard.table, shard.hash);
     eggs_machine::Machine::apply(&machine, &mut tx, Time::MAX, &command.encode_to_vec()).unwrap();
 }
@@ -750,6 +750,7 @@ fn more_operations_than_a_batch_holds_are_refused() {
         ops: vec![pb::ChosenOp::default(); limits::BATCH_OPS_MAX + 1],
         by: String::new(),
         reach: None,
+        date: 0,
     };
     assert_eq!(shard.apply(&command).len(), 1);
     assert_eq!(
@@ -757,7 +758,8 @@ fn more_operations_than_a_batch_holds_are_refused() {
             .apply(&pb::ShardCommand {
                 ops: vec![pb::ChosenOp::default(); 3],
                 by: String::new(),
-                reach: None
+                reach: None,
+                date: 0
             })
             .len(),
         3

@@ -315,8 +315,15 @@ fn all_of_it_waits_for_its_level() {
         assert_eq!(shard.refused(op.clone()), ShardError::UnsupportedVersion);
         let logged = pb::ChosenOp { op: Some(pb::WriteOp { op: Some(op) }), ..Default::default() };
         assert_eq!(
-            answer(&shard.apply(&pb::ShardCommand { ops: vec![logged], by: String::new(), reach: None })[0])
-                .is_ok(),
+            answer(
+                &shard.apply(&pb::ShardCommand {
+                    ops: vec![logged],
+                    by: String::new(),
+                    reach: None,
+                    date: 0
+                })[0]
+            )
+            .is_ok(),
             is_known
         );
     }

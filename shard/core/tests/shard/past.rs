@@ -42,6 +42,7 @@ fn logged(op: Option<Op>) -> pb::ShardCommand {
         ops: vec![pb::ChosenOp { op, cookie: 7, ..Default::default() }],
         by: String::new(),
         reach: None,
+        date: 0,
     }
 }
 

@@ -135,7 +135,7 @@ fn only_proven_copies_are_swapped_in() {
         op: Some(pb::WriteOp { op: Some(Op::SwapBlocks(good.clone())) }),
         ..Default::default()
     };
-    let results = shard.apply(&pb::ShardCommand { ops: vec![op], by: String::new(), reach: None });
+    let results = shard.apply(&pb::ShardCommand { ops: vec![op], by: String::new(), reach: None, date: 0 });
     assert_eq!(answer(&results[0]), Err(ShardError::BadProof));
     // Nor without the secret.
     let unauthorized = shard.prepare(vec![Op::SwapBlocks(good.clone())], false).unwrap_err();

@@ -246,6 +246,7 @@ fn replacements_that_cross_each_other_stay_apart() {
         ops: vec![replace(0), replace(1), replace(0)],
         by: String::new(),
         reach: None,
+        date: 0,
     });
     assert!(answer(&results[0]).is_ok());
     assert_eq!(answer(&results[1]), Err(ShardError::Changed));

@@ -105,7 +105,8 @@ impl Health {
         if map.level < LEVEL_NEEDS {
             return Ok(());
         }
-        map.backup_settings = Some(schema::backup_settings(view)?);
+        map.backup_settings =
+            Some(pb::BackupSettings { skipped_blocks: Vec::new(), ..schema::backup_settings(view)? });
         let Some(janitor) = &mut map.janitor else { return Ok(()) };
         let stalled = Time(map.now).since(self.backups.advanced_at);
         // A janitor of an earlier version makes no backups, and the level does not keep it out.

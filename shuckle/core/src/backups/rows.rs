@@ -67,10 +67,16 @@ fn keep_of(kind: RowKind) -> Option<Keep> {
 pub fn read_rows(table: &dyn Table, op: &pb::ReadRegistry) -> Result<pb::RegistryRows, TableError> {
     let kinds = kept_kinds(table)?;
     let addresses = BTreeSet::from_iter(schema::stores(table)?.into_iter().map(|(_, row)| row.address));
+    let settings = schema::backup_settings(table)?;
+    let meta = schema::meta(table)?.unwrap_or_default();
     let mut reply = pb::RegistryRows {
         digest: digest(table, &kinds)?,
-        level: schema::meta(table)?.map_or(0, |meta| meta.level),
-        restores: schema::backup_settings(table)?.restores,
+        level: meta.level,
+        reigns: meta.reigns.iter().map(|reign| reign.began_at).collect(),
+        restores: settings.restores,
+        superseded_until: settings.superseded_until,
+        rival_cut: settings.newer.map_or(0, |newer| newer.cut),
+        skipped_blocks: settings.skipped_blocks,
         addresses: addresses.into_iter().filter(|address| !address.is_empty()).take(ADDRESSES_MAX).collect(),
         ..Default::default()
     };
@@ -132,9 +138,14 @@ fn whole(value: &Bytes) -> Result<Option<Kept>, TableError> {
     Ok(Some(Kept::whole(value.clone())))
 }
 
-/// A restore ends all passes, so it needs no list of removed users.
+/// A restore ends all passes, so it needs no list of removed users. Its cluster has other directories and leaders.
 fn meta(value: &Bytes) -> Result<Option<Kept>, TableError> {
-    let row = pb::RegistryMetaRow { removed: Vec::new(), ..decode(value, "meta row")? };
+    let row = pb::RegistryMetaRow {
+        removed: Vec::new(),
+        birthmarks: Vec::new(),
+        reigns: Vec::new(),
+        ..decode(value, "meta row")?
+    };
     let lasting = pb::RegistryMetaRow { epoch: 0, purge_fence: 0, ..row.clone() };
     Ok(Some(Kept::of(&row, &lasting)))
 }
@@ -146,8 +157,16 @@ fn user(value: &Bytes) -> Result<Option<Kept>, TableError> {
 }
 
 fn settings(value: &Bytes) -> Result<Option<Kept>, TableError> {
-    let pb::BackupSettings { bucket, restores, .. } = decode(value, "row of backups")?;
-    let row = pb::BackupSettings { bucket, restores, ..Default::default() };
+    let pb::BackupSettings { bucket, restores, newer, superseded_until, skipped_blocks, .. } =
+        decode(value, "row of backups")?;
+    let row = pb::BackupSettings {
+        bucket,
+        restores,
+        newer,
+        superseded_until,
+        skipped_blocks,
+        ..Default::default()
+    };
     // The first request for a backup makes the row.
     Ok((row != pb::BackupSettings::default()).then(|| Kept::of(&row, &row)))
 }

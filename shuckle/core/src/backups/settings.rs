@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::backups::{HOLD_MAX, KEEP_MAX, KEEP_MIN};
-use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_NEEDS};
 use eggs_proto::text::duration;
 use eggs_proto::tiers::is_bucket;
 use eggs_proto::{BlockServiceId, Message, RegistryError, ServiceError, Time, flags, pb};
@@ -15,7 +15,7 @@ use pb::registry_reply::Result as Reply;
 use super::reports::one_line;
 use crate::health::{Step, log};
 use crate::machine::{Stop, conflict};
-use crate::{level, schema};
+use crate::{doubts, level, schema};
 
 /// Checks a request before it is logged.
 pub(crate) fn request(view: &dyn Table, op: &pb::ChangeBackups) -> Result<Step, Stop> {
@@ -40,6 +40,9 @@ fn check(view: &dyn Table, op: &pb::ChangeBackups) -> Result<(), Stop> {
             format!("a drill holds the backups for at most {}", words(HOLD_MAX))
         }
         None | Some(Change::RemoveBucket(false) | Change::Ask(false)) => "no change of backups".to_owned(),
+        Some(Change::NoteNewer(_) | Change::DiscardNewer(_)) => {
+            return level::reached(view, LEVEL_DRIVES, "keeping newer backups is");
+        }
         Some(_) => return Ok(()),
     };
     Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into())
@@ -63,7 +66,17 @@ pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeBackups) -> Resul
             settings.drill = Some(pb::BackupDrill { ended_at: now.0, problem, ..drill });
             settings.held_until = 0;
         }
-        None => {}
+        Some(Change::NoteNewer(newer)) if Time(newer.cut) > settings.known_until() => {
+            doubts::note_loss(tx, now)?;
+            settings.newer = Some(newer);
+            settings.unreviewed.iter_mut().for_each(|restore| restore.has_missed_newer = true);
+        }
+        Some(Change::DiscardNewer(seen)) => {
+            if let Some(newer) = settings.newer.take_if(|newer| newer.cut <= seen) {
+                settings.superseded_until = settings.superseded_until.max(newer.cut);
+            }
+        }
+        Some(Change::NoteNewer(_)) | None => {}
     }
     tx.put(schema::BACKUPS, settings.encode_to_vec())?;
     Ok(Reply::BackupSettings(settings))
@@ -99,6 +112,8 @@ pub(crate) fn gives_up_backups(view: &dyn Table, op: &pb::ChangeBackups) -> Resu
     let known = schema::backup_settings(view)?.bucket;
     Ok(match &op.change {
         Some(Change::AddBucket(new)) => known.is_some_and(|known| new.keep_ns < known.keep_ns),
+        // A later cut than any backup has would let the review give up all of them.
+        Some(Change::NoteNewer(_) | Change::DiscardNewer(_)) => true,
         change => matches!(change, Some(Change::RemoveBucket(_))),
     })
 }
@@ -115,11 +130,24 @@ pub(crate) fn check_flags(view: &dyn Table, op: &pb::SetFlags) -> Result<(), Sto
     }
 }
 
-/// Notes that an admin has looked at a restored cluster.
-pub(crate) fn end_review(tx: &mut Tx<'_>) -> Result<(), TableError> {
-    let mut settings = schema::backup_settings(tx)?;
-    if settings.unreviewed.take().is_some() {
+/// Notes that an admin has looked at a restored cluster, and gives up the backups that the restore has passed over.
+pub(crate) fn end_review(tx: &mut Tx<'_>, level: u32) -> Result<(), TableError> {
+    let before = schema::backup_settings(tx)?;
+    let mut settings = pb::BackupSettings { unreviewed: None, newer: None, ..before.clone() };
+    if level >= LEVEL_DRIVES || before.newer.is_some() {
+        settings.superseded_until = before.known_until().0;
+    }
+    if before.unreviewed.is_some() && before.unexpected_newer().is_none() && !settings.is_read_only {
         tx.put(schema::BACKUPS, settings.encode_to_vec())?;
+    }
+    Ok(())
+}
+
+/// At the switch to level 5: a restore that was reviewed earlier needs no second review for the old backups that a bucket still has.
+pub(crate) fn keep_review(tx: &mut Tx<'_>, now: Time) -> Result<(), TableError> {
+    let settings = schema::backup_settings(tx)?;
+    if settings.restores > 0 && settings.unreviewed.is_none() && settings.superseded_until == 0 {
+        tx.put(schema::BACKUPS, pb::BackupSettings { superseded_until: now.0, ..settings }.encode_to_vec())?;
     }
     Ok(())
 }

@@ -23,6 +23,8 @@ pub struct Backups {
     pub stalled: Duration,
     /// [`backups::are_overdue`]
     pub is_overdue: bool,
+    /// How many disks have files of backups, whether or not they are places now.
+    pub disks_with_files: u64,
     /// The last one.
     pub drill: Option<Drill>,
     /// The cluster was restored, and no admin has resumed collection yet.
@@ -92,6 +94,7 @@ impl Backups {
             is_reported: report.is_some(),
             stalled: Duration::from_nanos(report.map_or(0, |report| report.stalled_ns)),
             is_overdue: backups::are_overdue(map),
+            disks_with_files: map.block_services.iter().filter(|disk| disk.backup_bytes > 0).count() as u64,
             drill: settings.drill.as_ref().map(|drill| Drill::of(map, drill, now)),
             unreviewed: settings.unreviewed,
         })
@@ -119,6 +122,9 @@ impl Backups {
         let ages = Vec::from_iter(self.disks().filter_map(|place| place.age));
         let mut line = match ages.iter().min() {
             Some(&age) => format!("on {}, {}", count(ages.len() as u64, "disk", "disks"), old(age)),
+            None if self.disks_with_files > 0 && self.disks().any(|place| !place.problem.is_empty()) => {
+                format!("failing; earlier ones are on {}", count(self.disks_with_files, "disk", "disks"))
+            }
             None => "on no disk yet".to_owned(),
         };
         if let Some(bucket) = self.bucket() {

@@ -1,4 +1,4 @@
-//! Findings about backups, and about a cluster that was restored from one.
+//! Findings about backups.
 //!
 //! Nothing is found before a janitor has reported and has had some minutes. A cluster without a janitor has its own finding.
 
@@ -23,7 +23,6 @@ pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     found.extend(too_few_places(map, &backups));
     found.extend(backups.bucket().and_then(bucket));
     found.extend(backups.drill.as_ref().and_then(failed_drill));
-    found.extend(backups.unreviewed.map(unreviewed));
     found
 }
 
@@ -142,22 +141,4 @@ fn failed_drill(drill: &Drill) -> Option<Finding> {
     let advice = format!("`eggsctl backup now` makes a new backup. This stays until `{command}` passes");
     let finding = Finding::degraded(Kind::DrillFailed, format!("{title}: {}", drill.problem), advice);
     Some(finding.with_title(title).with_command(command))
-}
-
-fn unreviewed(restore: pb::UnreviewedRestore) -> Finding {
-    let command = "eggsctl gc run";
-    let title = format!("the cluster was restored from its backup of {}", utc_minute(Time(restore.cut)));
-    let text = format!(
-        "{title}: until `{command}`, exports wait, no deleted file is collected and no missing disk is given up"
-    );
-    let mut advice =
-        "bring back all disks that still exist, and check the files and `eggsctl user ls`: removed users may be back"
-            .to_owned();
-    if !restore.has_old_secret {
-        advice.push_str(
-            ". The cluster has a new secret: `eggsctl user renew NAME` prints a new login, and access keys must be added again",
-        );
-    }
-    advice.push_str(&format!(". Then run `{command}`"));
-    Finding::new(Kind::Restored, Severity::Warning, text, advice).with_title(title).with_command(command)
 }

@@ -147,7 +147,9 @@ fn shared_buckets(buckets: &[&BlockServiceInfo]) -> Finding {
         "if this cluster is a copy for a test, nothing is needed: it changes nothing in the bucket\n\
          if this cluster should own the bucket, as after a move of its data directory, stop the other copy permanently. \
          Move the objects that `{command}` reports as belonging to no file to another prefix: they hold the files \
-         that only the other copy has. Then delete the object `owner`, and `conflict` if it exists"
+         that only the other copy has. Then delete the object `owner`, and `conflict` if it exists\n\
+         if the log says that a restore has taken the bucket over, only another one gets it back: stop both clusters, and give this \
+         cluster's disks and the bucket to `eggsctl restore`"
     );
     Finding::degraded(Kind::DisksReadOnly, text(buckets, state), advice)
         .with_title(title(buckets, "read-only"))

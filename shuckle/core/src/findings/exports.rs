@@ -22,6 +22,11 @@ pub(super) fn behind(export: &pb::Export) -> Finding {
             );
             Finding::degraded(Kind::ExportBehind, text, advice).with_title(title)
         }
+        // People or expiry may have meant that, and any writer can cause it.
+        ExportOutcome::Emptied => {
+            let advice = format!("nothing is needed if that was meant. `{LIST}` shows all exports");
+            Finding::new(Kind::ExportBehind, Severity::Warning, text, advice).with_title(title)
+        }
         _ if export.has_failed() => {
             let advice = format!(
                 "check that a janitor runs, reaches {} and has its credentials. `{LIST}` shows all exports",

@@ -105,7 +105,8 @@ fn has_lost_votes(map: &pb::ClusterMapReply, stores: &[&pb::StoreInfo]) -> bool 
 fn clock_ahead(map: &pb::ClusterMapReply) -> Option<Finding> {
     let alive = map.stores.iter().filter(|info| info.alive);
     let lead = Duration::from_nanos(alive.map(|info| info.clock_lead).max()?);
-    if lead < CLOCK_WARNING {
+    // A longer lead is a doubt, which has its own finding.
+    if lead < CLOCK_WARNING || map.doubts.is_some_and(|doubts| doubts.lead_seconds != 0) {
         return None;
     }
     let title = format!("the cluster's time is {:.1} s ahead of its hosts' clocks", lead.as_secs_f64());

@@ -138,18 +138,6 @@ fn snapshots_missing(map: &pb::ClusterMapReply) -> Option<Finding> {
 }
 
 fn collection(map: &pb::ClusterMapReply) -> Option<Finding> {
-    // The finding about the restore says that it is paused.
-    if eggs_proto::backups::awaits_review(map) {
-        return None;
-    }
-    if map.collection_paused {
-        let command = "eggsctl gc run";
-        let text = "garbage collection is paused: deleted files keep using space, and no file expires";
-        let advice = format!("it was paused with `eggsctl gc pause`; `{command}` resumes it");
-        return Some(
-            Finding::new(Kind::CollectionPaused, Severity::Note, text, advice).with_command(command),
-        );
-    }
     let behind = repairs::collection_behind(map)?;
     let command = "eggsctl gc status";
     let text = format!("{behind}: `{command}` shows how much is due");

@@ -1,4 +1,4 @@
-//! Findings about grants, access keys and mounts whose directories were removed.
+//! Findings about grants, access keys and mounts whose directories were removed, and about copies that have lost their follower.
 //!
 //! They leave the cluster healthy: no data is at risk, and any writer can cause them.
 
@@ -22,11 +22,20 @@ pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
                 .iter()
                 .map(|paths| finding("access keys", paths, "eggsctl s3 key list", "eggsctl s3 key rm")),
         );
+        found.extend(lost.of_followers.iter().map(stopped_followers));
     }
     found.extend(
         map.lost_mounts.iter().map(|places| finding("mounts", places, "eggsctl mounts", "eggsctl umount")),
     );
     found
+}
+
+fn stopped_followers(paths: &pb::CountedPaths) -> Finding {
+    let title = "copies of another cluster are not kept current";
+    let advice = "start `eggsctl sync --follow` again, or read its log. If the directory is no longer a copy, run \
+                  `eggsctl key rm PATH/.follow`";
+    Finding::new(Kind::FollowerStopped, Severity::Warning, format!("{title}: {paths}"), advice)
+        .with_title(title)
 }
 
 /// The command takes the inode, because the path may lead to another directory now, or may not be the one that was removed.

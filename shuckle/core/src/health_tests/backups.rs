@@ -194,14 +194,14 @@ fn the_digest_changes_with_what_people_store_and_not_while_idle() {
         set_flags(&[1], flags::NO_WRITE),
         disks("b:1", vec![report(20)]),
         add_bucket(BUCKET, KEEP_DEFAULT),
-        Op::PauseCollection(pb::PauseCollection { paused: true }),
+        Op::PauseCollection(pb::PauseCollection { paused: true, trusts_clock: false }),
     ] {
         registry.change(&op);
         assert_ne!(std::mem::replace(&mut last, registry.digest()), last, "{op:?}");
     }
     for _ in 0..2 {
         let command = Some(Command::NoteChange(Default::default()));
-        let noted = pb::RegistryCommand { command, audit: Some(Default::default()) };
+        let noted = pb::RegistryCommand { command, audit: Some(Default::default()), date: 0 };
         crate::machine::tests::apply_bytes(&mut registry.table, START, &noted.encode_to_vec());
         assert_ne!(std::mem::replace(&mut last, registry.digest()), last, "the audit log");
     }

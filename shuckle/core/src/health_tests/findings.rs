@@ -260,6 +260,25 @@ const FAULTS: &[Fault] = &[
         let drill = pb::BackupDrill { block_service: 1, problem: "damaged".into(), ..Default::default() };
         map.backup_settings.get_or_insert_default().drill = Some(drill);
     }),
+    (Kind::ClockLeap, Degraded, "jumped 2 days ahead", |map| {
+        map.doubts.get_or_insert_default().leap_seconds = 172_800;
+    }),
+    (Kind::ClockLeap, Degraded, "jumped 2 hours back", |map| map.stores[0].clock_leap_seconds = -7200),
+    (Kind::ClockAhead, Degraded, "--trust-clock", |map| {
+        map.doubts.get_or_insert_default().lead_seconds = 7200;
+    }),
+    (Kind::ClockSettling, Healthy, "off for 2 hours", |map| {
+        map.doubts.get_or_insert_default().gap_seconds = 7200;
+    }),
+    (Kind::Copy, Healthy, "`eggsctl gc run`", |map| map.doubts.get_or_insert_default().is_copy = true),
+    (Kind::NewerBackup, Degraded, "`eggsctl restore`", |map| {
+        map.backup_settings.get_or_insert_default().newer = Some(pb::NewerBackup::default());
+    }),
+    (Kind::FollowerStopped, Healthy, "/copy", |map| {
+        let janitor = map.janitor.get_or_insert(pb::JanitorInfo { alive: true, ..Default::default() });
+        janitor.lost_directories.get_or_insert_default().of_followers =
+            pb::CountedPaths::of([b"/copy".to_vec()]);
+    }),
     (Kind::Restored, Healthy, "until `eggsctl gc run`", |map| {
         map.backup_settings.get_or_insert_default().unreviewed = Some(Default::default());
     }),

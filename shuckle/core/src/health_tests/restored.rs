@@ -47,6 +47,9 @@ fn new_cluster(cut: u64, restores: u32) -> Restored {
         stores: STORES.map(|(id, kind)| (StoreId(id), kind)).to_vec(),
         host: "n".to_owned(),
         has_old_secret: true,
+        newer: None,
+        is_read_only: false,
+        skipped_blocks: Vec::new(),
     }
 }
 
@@ -107,7 +110,7 @@ fn a_restored_cluster_works_on_one_host_and_waits_for_an_admin() {
     assert_eq!(restore.command.unwrap(), "eggsctl gc run");
     assert!(map.collection_paused && awaits_review(&map));
 
-    new.ok(&Op::PauseCollection(pb::PauseCollection { paused: false }));
+    new.ok(&Op::PauseCollection(pb::PauseCollection { paused: false, trusts_clock: false }));
     let map = new.map();
     assert!(!map.collection_paused && !awaits_review(&map));
     let settings = map.backup_settings.unwrap();

@@ -159,3 +159,19 @@ fn shapes_that_no_span_has_are_refused() {
         registry.refused(&beat.op(), RegistryError::Malformed, "shape");
     }
 }
+
+#[test]
+fn a_new_leader_listens_until_it_has_heard_of_its_own_election() {
+    let mut registry = Registry::new(Duration::ZERO);
+    registry.whole();
+    registry.restart(Duration::ZERO);
+    registry.ok(&disks("b:1", (1..=8).map(report).collect()));
+    for (id, kind) in
+        [(10, StoreShard), (20, pb::StoreKind::StoreCrossdir), (30, pb::StoreKind::StoreShuckle)]
+    {
+        registry.ok(&Beat::new(id, kind, "a").op());
+    }
+    assert!(registry.map().listening);
+    registry.beat();
+    assert!(!registry.map().listening);
+}

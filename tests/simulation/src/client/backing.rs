@@ -16,6 +16,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use eggs_backup_core::horizon::{Promise, Promises};
+use eggs_backup_core::lines::{self, Review};
 use eggs_backup_core::writer::{Plan, Round, Sizes};
 use eggs_backup_core::{BackupError, Keep, Writer, choose};
 use eggs_proto::backups::OVERDUE_AFTER;
@@ -70,6 +71,8 @@ struct Line {
     calls: Calls,
     common: Rc<Common>,
     role: Role,
+    /// By the map of the last round.
+    review: Rc<Cell<Review>>,
 }
 
 /// The garbage that a shard may list, and the places whose backups stay whole if it is erased.
@@ -102,7 +105,7 @@ impl Backer {
     pub fn new(calls: Calls, common: Rc<Common>, role: Role, restripes: Rc<Gate>) -> Rc<Backer> {
         let promises =
             RefCell::new(common.bucket_id().map(|id| (id, Promise::default())).into_iter().collect());
-        let line = Line { calls, common, role };
+        let line = Line { calls, common, role, review: Rc::default() };
         Rc::new(Backer { line, promises, writers: RefCell::default(), began: Cell::default(), restripes })
     }
 
@@ -158,6 +161,9 @@ impl Backer {
     pub async fn round(self: &Rc<Self>) -> bool {
         let answer = self.line.calls.registry(whole_map(false), self.line.until()).await;
         let Ok(RegistryAnswer::Map(map)) = answer else { return false };
+        let mut review = Review::of(&map);
+        review.kept_until.take_if(|_| self.line.has_bug(Bug::ThinsInDoubt));
+        self.line.review.set(review);
         let is_added = map.backup_settings.as_ref().is_some_and(|settings| settings.bucket.is_some());
         if let Some(id) = self.line.common.bucket_id().filter(|_| self.has_contents() && !is_added) {
             self.line.add_bucket(id).await;
@@ -175,10 +181,38 @@ impl Backer {
         .await;
         if are_complete && self.line.role != Role::Relieved {
             for id in choose::abandoned(&map, &disks) {
-                let _ = eggs_backup_core::place::clear(&RemotePlace::to_clear(self.line.clone(), id)).await;
+                if let Err(error) = self.clear(id).await {
+                    self.note_if_ahead(id, &error).await;
+                }
             }
         }
         are_complete
+    }
+
+    async fn clear(&self, id: BlockServiceId) -> Result<(), BackupError> {
+        let place = RemotePlace::to_clear(self.line.clone(), id);
+        if let Some(newest) = eggs_backup_core::place::newest(&place).await? {
+            let cluster = self.line.calls.port.cluster.id;
+            lines::is_continued(&Leaders::new(self.line.clone()), cluster, id, &newest).await?;
+        }
+        match self.line.review.get().kept_until {
+            Some(_) => Ok(()),
+            None => eggs_backup_core::place::clear(&place).await,
+        }
+    }
+
+    async fn note_if_ahead(&self, id: BlockServiceId, error: &BackupError) {
+        let &BackupError::Ahead(cut) = error else { return };
+        let cluster = &self.line.calls.port.cluster;
+        if cluster.restores == 0 && cluster.bug.is_none() {
+            let what = format!("BK-8: the backup of {id} counts as ahead of a cluster that has lost nothing");
+            self.line.common.history.borrow_mut().fail(Check::Places, what);
+        }
+        let newer = pb::NewerBackup { block_service: id.0, cut: cut.0 };
+        let change = Some(pb::change_backups::Change::NoteNewer(newer));
+        let op = pb::registry_request::Op::ChangeBackups(pb::ChangeBackups { change });
+        // The next map shows whether it was heard.
+        let _ = self.line.calls.registry(op, self.line.until()).await;
     }
 
     pub fn horizon(&self, shard: ShardId) -> Horizon {
@@ -226,6 +260,7 @@ impl Backer {
         let outcome = self.cut(id).await;
         if let Err(error) = &outcome {
             self.line.common.backups.borrow_mut().count(kind_of(error), true);
+            self.note_if_ahead(id, error).await;
         }
         let is_failing = matches!(outcome, Err(BackupError::Place(_)));
         self.promises.borrow_mut().entry(id).or_default().is_failing = is_failing;
@@ -275,6 +310,7 @@ impl Backer {
             tail_bytes: [0, 3000, 20_000][port.below(3)],
             log_bytes_min: [4000, 100_000][port.below(2)],
             runs_max: [3, 16][port.below(2)],
+            log_age_max: Duration::from_secs(if place.0.is_multiple_of(2) { 20 } else { 86_400 }),
         };
         let groups = port.cluster.shards().map(GroupId::from).chain([GroupId::CROSSDIR]).collect();
         Plan { cluster: port.cluster.id, place, groups, keep, sizes }

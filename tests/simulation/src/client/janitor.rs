@@ -140,6 +140,17 @@ pub(crate) async fn finish(port: Port, common: Rc<Common>, rounds: usize) -> Res
     Err(last)
 }
 
+/// Only makes backups.
+pub(crate) async fn back_up(port: Port, common: Rc<Common>, rounds: usize) {
+    let mut janitor = Janitor::new(port, common).await;
+    janitor.back_up_as(Some(Role::Finishing));
+    let Some(backer) = &janitor.backer else { return };
+    for _ in 0..rounds {
+        backer.round().await;
+        janitor.calls.port.sleep(SECOND).await;
+    }
+}
+
 impl Janitor {
     async fn new(port: Port, common: Rc<Common>) -> Janitor {
         let calls = Calls::join(port).await.with_secret();

@@ -1,14 +1,15 @@
 //! All stores vanish, and the cluster is restored from its disks. The history is cut, and the clients go on in the new cluster.
 //!
 //! The seed says what else happens: the old hosts run on for a while (BK-5), the same backup is restored again (BK-4), or the
-//! restored cluster is lost, too.
+//! restored cluster is lost, too. At the end, the stores go back to an earlier state (BK-8).
 
 use std::rc::Rc;
 
 use bytes::Bytes;
+use eggs_backup_core::files::{self, Name};
 use eggs_machine::{Batch, MemoryTable, Table};
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{BlockId, GroupId, ShardId, Time, flags, pb};
+use eggs_proto::{BlockId, BlockServiceId, GroupId, ShardId, Time, flags, pb};
 use eggs_shuckle_core::restored::{self, Restored};
 use prost::Message;
 use rand::RngCore;
@@ -18,6 +19,7 @@ use crate::check::backups::Cut;
 use crate::check::backups::replaying::{self, Skip, Tables};
 use crate::check::facts::Facts;
 use crate::check::ids::{self, Ids, META_KEY};
+use crate::client::janitor;
 use crate::history::Outcome;
 use crate::kernel::{NodeId, SECOND, wall};
 use crate::nodes::blocks::Disk;
@@ -37,6 +39,8 @@ const INTERLUDE: u64 = 5 * SECOND;
 const WAIT_UNTIL: u64 = 150 * SECOND;
 /// The operations that are left to the clients while a disaster waits.
 const OPERATIONS_MIN: usize = 20;
+/// Enough to report a newer backup, and to thin it out wrongly.
+const ROUNDS_AFTER_GOING_BACK: usize = 8;
 
 #[derive(Default)]
 pub(crate) struct Disasters {
@@ -51,6 +55,10 @@ pub(crate) struct Disasters {
     /// The backup that will be restored again, and when.
     again: Option<(Backup, u64)>,
     pub ids: Ids,
+    /// An early state of the present cluster.
+    image: Option<Backup>,
+    /// The stores are of that image, so the checkers of backups no longer apply.
+    pub has_gone_back: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -100,7 +108,9 @@ impl World {
     /// Brings the next disaster if it is due, and what people do after the last one.
     pub(crate) fn strike_if_due(&mut self) -> Result<(), Violation> {
         self.raise_replicas();
+        self.review();
         self.drain_disk();
+        self.take_image();
         let (now, left) = (self.kernel.now, self.common.left.get());
         let is_waiting =
             self.disasters.again.is_some() || (!self.disasters.planned.is_empty() && now < WAIT_UNTIL);
@@ -135,6 +145,61 @@ impl World {
                 set: flags::DECOMMISSIONED,
                 clear: 0,
             }));
+        }
+    }
+
+    fn review(&mut self) {
+        if self.cluster.restores > 0 && self.map().is_some_and(|map| map.collection_paused) {
+            let change = Some(pb::change_backups::Change::DiscardNewer(u64::MAX));
+            self.operator(Op::ChangeBackups(pb::ChangeBackups { change }));
+            self.operator(Op::PauseCollection(pb::PauseCollection::default()));
+        }
+    }
+
+    fn take_image(&mut self) {
+        if self.disasters.image.is_none() && self.cluster.workload == WorkloadKind::Backups {
+            self.disasters.image = self.latest_backup().map(|(_, backup)| backup);
+        }
+    }
+
+    fn latest_backup(&self) -> Option<(BlockServiceId, Backup)> {
+        let ledger = self.common.backups.borrow();
+        let ours = ledger.newest().filter(|(_, cut)| cut.manifest.cluster_id[..] == self.cluster.id.0[..]);
+        let (place, cut) = ours.max_by_key(|(_, cut)| cut.manifest.cut)?;
+        Some((place, Backup { folder: ledger.folders.borrow().of(place), cut: Rc::clone(cut) }))
+    }
+
+    /// Starts the stores from the image, under the same cluster id. The janitor must report the newer backup, and keep it.
+    pub(crate) fn go_back(&mut self) -> Result<(), Violation> {
+        let Some((image, (place, latest))) = self.disasters.image.take().zip(self.latest_backup()) else {
+            return Ok(());
+        };
+        let latest = &latest.cut.manifest;
+        if latest.cut <= image.cut.manifest.cut {
+            return Ok(());
+        }
+        self.report.fault("stores that go back");
+        self.disasters.has_gone_back = true;
+        let stores = self.select(|node| !matches!(node, Node::Blocks(_)));
+        stores.iter().for_each(|&id| self.crash(id));
+        self.cluster.restores += 1;
+        stores.iter().for_each(|&id| self.install_anew(id));
+        self.restore(&image).map_err(|what| Check::Places.violated(what))?;
+        self.late.clear();
+        self.select(|node| node.kind().is_some()).into_iter().try_for_each(|id| self.start(id))?;
+        self.run_for(INTERLUDE)?;
+        // The image is written as a restore, but nobody knows that it is old.
+        self.review();
+        let common = Rc::clone(&self.common);
+        self.run_task(async move |port| janitor::back_up(port, common, ROUNDS_AFTER_GOING_BACK).await)?;
+        let folder = self.common.backups.borrow().folders.borrow().of(place);
+        let mut names = files::runs(latest).flat_map(Name::of_run).chain([Name::Manifest(latest.number)]);
+        if let Some(name) = names.find(|name| !folder.files.contains_key(&name.to_string())) {
+            return Err(Check::Places.violated(format!("BK-8: older stores have deleted {name} of {place}")));
+        }
+        match self.map().and_then(|map| map.backup_settings?.newer) {
+            Some(_) => Ok(()),
+            None => Err(Check::Places.violated("BK-8: the newer backup is not reported".to_owned())),
         }
     }
 
@@ -179,6 +244,7 @@ impl World {
         let manifest = &backup.cut.manifest;
         self.kernel.note(format_args!("restore of the cut at {}", manifest.cut));
         self.report.fault("restore");
+        self.disasters.image = None;
         let mut restored = Cluster { restores: self.cluster.restores + 1, ..self.cluster.clone() };
         if self.cluster.bug != Some(Bug::IdKept) {
             self.kernel.rng.fill_bytes(&mut restored.id.0[1..]);
@@ -271,6 +337,16 @@ impl World {
             stores: hosts.iter().filter_map(store).collect(),
             host: "host0".to_owned(),
             has_old_secret: true,
+            newer: self
+                .common
+                .backups
+                .borrow()
+                .newest()
+                .map(|(place, cut)| pb::NewerBackup { block_service: place.0, cut: cut.manifest.cut })
+                .max_by_key(|newer| newer.cut)
+                .filter(|_| !self.disasters.has_gone_back),
+            is_read_only: false,
+            skipped_blocks: Vec::new(),
         };
         let backed_up = replaying::registry(folder, manifest)?;
         let mut registry = restored::rows(&backed_up, &restored).map_err(|error| error.to_string())?;

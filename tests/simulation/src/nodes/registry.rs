@@ -87,7 +87,7 @@ impl Registry {
 
     /// Logs what the registry has decided by itself.
     fn log(&mut self, kernel: &mut Kernel, command: Command) -> Result<(), String> {
-        let command = encode(&pb::RegistryCommand { command: Some(command), audit: None });
+        let command = encode(&pb::RegistryCommand { command: Some(command), ..Default::default() });
         self.store.propose(kernel, &self.me, GROUP, command)
     }
 

@@ -12,4 +12,4 @@ function __fish_eggsctl_names
 end
 
 complete -c eggsctl -n __fish_eggsctl_ask -f -a '(__fish_eggsctl_names)'
-complete -c eggsctl -n __fish_eggsctl_ask -l from -l to -l host -l at -l since -l until -l before -l newer -l older -l root -r -f -a '(__fish_eggsctl_names)'
+complete -c eggsctl -n __fish_eggsctl_ask -l from -l to -l host -l at -l since -l until -l before -l newer -l older -l older-than -l root -r -f -a '(__fish_eggsctl_names)'

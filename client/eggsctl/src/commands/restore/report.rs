@@ -4,9 +4,9 @@ use std::path::Path;
 
 use eggs_backup::Plan;
 use eggs_proto::Time;
-use eggs_proto::limits::CLASS_FLASH;
+use eggs_proto::limits::{CLASS_FLASH, CLOCK_AHEAD_MAX};
 use eggs_proto::policy::class_name;
-use eggs_proto::text::duration;
+use eggs_proto::text::{duration, period};
 use eggs_shuckle_core::restored::Disk;
 use eggs_trees::path::quoted;
 use eggs_trees::times;
@@ -17,11 +17,14 @@ use crate::output::{count, counts, json_time};
 
 /// The data directory of the packaged services.
 const PACKAGED_DATA: &str = "/var/lib/eggsfs";
+/// Clear of the ports of a default cluster.
+const TRIAL_ADDRESS: &str = "127.0.0.1:5100";
 
 #[derive(Debug, Serialize)]
 pub(super) struct JsonRestore {
     /// False: it has only told what it would do.
     restored: bool,
+    read_only: bool,
     data: String,
     place: String,
     cut_ns: u64,
@@ -67,6 +70,7 @@ pub(super) fn json(plan: &Plan, cloud: &eggs_cloud::Settings, restored: bool) ->
     };
     JsonRestore {
         restored,
+        read_only: plan.is_read_only,
         data: text(&plan.data),
         place: plan.place.clone(),
         cut_ns: plan.cut.0,
@@ -94,8 +98,13 @@ pub(super) fn json(plan: &Plan, cloud: &eggs_cloud::Settings, restored: bool) ->
 /// What was found, and what will be changed.
 pub(super) fn plan(plan: &Plan, now: Time) -> String {
     let mut lines = Vec::from_iter(plan.notes.iter().map(|note| ("note", note.to_string())));
-    let age = duration(now.since(plan.cut).as_secs());
-    lines.push(("backup", format!("of {}, {age} old, from {}", local(plan.cut), plan.place)));
+    let age = match plan.cut.since(now) {
+        ahead if ahead > CLOCK_AHEAD_MAX => {
+            format!("{} ahead of this machine's clock", period(ahead.as_secs()))
+        }
+        _ => format!("{} old", duration(now.since(plan.cut).as_secs())),
+    };
+    lines.push(("backup", format!("of {}, {age}, from {}", local(plan.cut), plan.place)));
     if !plan.is_promised {
         let why = "the cluster has made a later backup, and may have erased blocks of files that were deleted or moved since this one";
         lines.push(("warning", why.to_owned()));
@@ -159,7 +168,10 @@ fn users(plan: &Plan) -> String {
     let names = Vec::from_iter(plan.contents.users.iter().map(|user| user.name.as_str()));
     match names.is_empty() {
         true => "none".to_owned(),
-        false => format!("{}; those that were removed after the backup are back", names.join(", ")),
+        false => format!(
+            "{}; users, logins, keys and links that were revoked after the backup are back",
+            names.join(", ")
+        ),
     }
 }
 
@@ -167,6 +179,7 @@ fn other_contents(plan: &Plan) -> Option<String> {
     counts([
         (plan.contents.grants, "grant", "grants"),
         (plan.contents.access_keys as u64, "access key", "access keys"),
+        (plan.contents.share_links as u64, "share link", "share links"),
         (plan.contents.snapshots.len() as u64, "snapshot", "snapshots"),
         (plan.contents.exports.len() as u64, "export", "exports"),
     ])
@@ -188,18 +201,23 @@ fn replicas(plan: &Plan) -> Option<String> {
         true => format!("when the other hosts have joined, run `eggsctl shard set-replicas {old}`"),
         false => "`eggsctl up` runs a restored cluster as one host, without --replicas".to_owned(),
     };
-    (old > 1).then(|| format!("1, where the old cluster had {old}; {way}"))
+    (old > 1 && !plan.is_read_only).then(|| format!("1, where the old cluster had {old}; {way}"))
 }
 
 /// Whether the packaged services will run the cluster, and not `eggsctl up`.
 fn is_packaged(plan: &Plan) -> bool {
-    plan.data == Path::new(PACKAGED_DATA) && plan.contents.is_closed
+    plan.data == Path::new(PACKAGED_DATA) && plan.contents.is_closed && !plan.is_read_only
 }
 
 fn changes(plan: &Plan) -> Vec<String> {
     let disks = (!plan.disks.is_empty()).then(|| count(plan.disks.len() as u64, "disk", "disks"));
     let taken = Vec::from_iter(disks.into_iter().chain(plan.buckets.iter().cloned())).join(" and ");
-    let mut changes = vec![format!("take over {taken}, which the old cluster can never use again")];
+    let mut changes = vec![match plan.is_read_only {
+        true => format!("only read {taken}; files that the old cluster erases from now on become unreadable"),
+        false => format!(
+            "take over {taken}, which the old cluster can never use again; for a trial, use --read-only"
+        ),
+    }];
     if !plan.old_stores.is_empty() {
         let stores = Vec::from_iter(plan.old_stores.iter().map(|store| store.display().to_string()));
         changes.push(format!("move {} aside, into a folder {} there", stores.join(", "), plan.aside));
@@ -211,6 +229,9 @@ fn changes(plan: &Plan) -> Vec<String> {
 /// Each with its purpose.
 fn commands(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static str)> {
     let command = |words: &str| format!("eggsctl {words}");
+    if plan.is_read_only {
+        return trial(plan, cloud);
+    }
     let mut commands = vec![start(plan, cloud)];
     commands.push((command("verify -r /"), "read all files, and name those that are damaged"));
     if let Some(instant) = plan.complete_at.filter(|_| plan.unreadable.files > 0) {
@@ -227,6 +248,13 @@ fn commands(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static 
         commands
             .push((command("s3 key ls"), "these access keys no longer work: remove each, and add a new one"));
     }
+    if plan.contents.share_links > 0 {
+        commands.push((command("share ls"), "revoke the links again that were revoked after the backup"));
+    }
+    if !plan.contents.exports.is_empty() {
+        let why = "copy back what these buckets have of newer files: after `gc run`, exports delete and overwrite it";
+        commands.push((command("export ls"), why));
+    }
     commands.push((
         command("gc run"),
         "when all disks that still exist are back: resume collection and exports, and repair what the others had",
@@ -235,6 +263,19 @@ fn commands(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static 
         commands.extend(giving_up_disks(plan));
     }
     commands
+}
+
+fn trial(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static str)> {
+    let (up, _) = start(plan, cloud);
+    let data = quoted(plan.data.as_os_str().as_encoded_bytes());
+    vec![
+        (format!("{up} --listen {TRIAL_ADDRESS}"), "start it beside the cluster that runs"),
+        (
+            format!("eggsctl --shuckle {TRIAL_ADDRESS} ls /"),
+            "list it; get, sync, verify and mount work in the same way",
+        ),
+        (format!("eggsctl down --data {data}"), "stop it; then delete that directory"),
+    ]
 }
 
 /// They name no ids, because the disks of other hosts are missing, too, until those have joined.

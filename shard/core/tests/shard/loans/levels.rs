@@ -59,6 +59,7 @@ fn nothing_is_shared_below_the_level() {
             ops: vec![pb::ChosenOp { op, cookie: 1, ..Default::default() }],
             by: String::new(),
             reach: None,
+            date: 0,
         });
     }
     assert_eq!((shard.rows_of(b"QRV"), shard.check_all().borrowed.len()), (0, 0));

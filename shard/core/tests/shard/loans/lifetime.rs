@@ -117,6 +117,7 @@ fn a_recovered_shard_keeps_purged_files_until_its_loans_are_made_again() {
         ops: vec![pb::ChosenOp { op, ..Default::default() }],
         by: String::new(),
         reach: None,
+        date: 0,
     });
     shard.destroy(ROOT, "a");
     shard.destroy(ROOT, "b");

@@ -6,6 +6,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use eggs_backup_core::Source;
+use eggs_backup_core::lines::Review;
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::pb::registry_request::Op as RegistryOp;
@@ -118,6 +119,10 @@ impl Source for Leaders {
 
     fn now(&self) -> Time {
         self.line.calls.port.time()
+    }
+
+    fn review(&self) -> Review {
+        self.line.review.get()
     }
 
     fn entropy(&self) -> u64 {

@@ -1,0 +1,154 @@
+//! Tells apart the *lines* of backups that a restore, or a start from older metadata, leaves behind (BK-8).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_proto::doubt::Destruction;
+use eggs_proto::limits::LEVEL_DRIVES;
+use eggs_proto::tiers::REIGNS_MAX;
+use eggs_proto::{BlockServiceId, ClusterId, GroupId, Time, backups, pb};
+
+use crate::error::BackupError;
+use crate::source::Source;
+
+/// The cuts of one round are no further apart.
+const ROUND_MAX: Duration = Duration::from_secs(2);
+
+/// What the registry says about backups that have changes which the cluster lacks.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Review {
+    /// It knows of those up to this cut. A place with a later one stays as it is.
+    pub known_until: Time,
+    /// Set while the cluster is in doubt: those up to this cut stay, and a bucket keeps all.
+    pub kept_until: Option<Time>,
+}
+
+impl Review {
+    pub fn of(map: &pb::ClusterMapReply) -> Review {
+        let known = map.backup_settings.as_ref().map_or(Time::ZERO, pb::BackupSettings::known_until);
+        // A registry that cannot note such a backup would stop all backups until the upgrade is over.
+        let can_note = map.level >= LEVEL_DRIVES || backups::awaits_review(map);
+        Review {
+            known_until: if can_note { known } else { Time::MAX },
+            kept_until: Destruction::Thinning.waits(map).then_some(known),
+        }
+    }
+
+    /// The places get one round at slightly different instants.
+    fn knows(&self, manifest: &pb::BackupManifest) -> bool {
+        let later_by = Time(manifest.cut).since(self.known_until);
+        let has_later_entries = manifest.groups.iter().any(|group| Time(group.clock) > self.known_until);
+        later_by.is_zero() || later_by <= ROUND_MAX && !has_later_entries
+    }
+}
+
+/// Whether the cluster continues the newest backup of a place.
+///
+/// # Errors
+/// [`BackupError::Ahead`] if it does not, and the registry does not know that yet. Others if the cluster does not answer.
+pub async fn is_continued(
+    source: &impl Source,
+    cluster: ClusterId,
+    place: BlockServiceId,
+    newest: &pb::BackupManifest,
+) -> Result<bool, BackupError> {
+    let is_continued = newest.cluster_id[..] == cluster.0[..]
+        && knows_reign_of(source, newest).await?
+        && has_entries_of(source, place, newest).await?;
+    match is_continued || source.review().knows(newest) {
+        true => Ok(is_continued),
+        false => Err(BackupError::Ahead(Time(newest.cut))),
+    }
+}
+
+/// This also finds an older image whose logs have overtaken the backup meanwhile.
+async fn knows_reign_of(source: &impl Source, manifest: &pb::BackupManifest) -> Result<bool, BackupError> {
+    let op = pb::ReadRegistry { known_digest: manifest.registry_digest.clone(), ..Default::default() };
+    let reigns = source.read_registry(op).await.map_err(BackupError::Source)?.reigns;
+    let is_forgotten = reigns.len() >= REIGNS_MAX && reigns.iter().all(|&reign| manifest.reign < reign);
+    Ok(manifest.reign == 0 || is_forgotten || reigns.contains(&manifest.reign))
+}
+
+/// Asks every leader for the last entry that the backup has of its group.
+async fn has_entries_of(
+    source: &impl Source,
+    place: BlockServiceId,
+    manifest: &pb::BackupManifest,
+) -> Result<bool, BackupError> {
+    let mut left =
+        BTreeMap::from_iter(manifest.groups.iter().map(|stored| (GroupId(stored.group as u16), stored)));
+    while let Some(&first) = left.keys().next() {
+        let op =
+            pb::ReadLog { groups: cursors(left.values().copied()), reader: place.0, ..Default::default() };
+        let reply = source.read_log(first, op).await.map_err(BackupError::Source)?;
+        for part in reply.parts {
+            if left.remove(&GroupId(part.group as u16)).is_some_and(|stored| has_diverged(stored, &part)) {
+                return Ok(false);
+            }
+        }
+        if left.contains_key(&first) {
+            return Err(BackupError::Source(format!("the leader of {first} has sent nothing of it")));
+        }
+    }
+    Ok(true)
+}
+
+/// Of those groups that may have the same leader as the first one.
+pub(crate) fn cursors<'a>(groups: impl Iterator<Item = &'a pb::BackupGroup>) -> Vec<pb::LogCursor> {
+    let is_shard = |stored: &pb::BackupGroup| GroupId(stored.group as u16).shard().is_some();
+    let mut groups = groups.peekable();
+    let first_is_shard = groups.peek().is_some_and(|first| is_shard(first));
+    let alike = groups.filter(|stored| is_shard(stored) == first_is_shard);
+    alike
+        .map(|stored| pb::LogCursor { group: stored.group, index: stored.index, term: stored.term })
+        .collect()
+}
+
+/// Two starts of one image may give different entries the same index and term, but never the same instant.
+pub(crate) fn has_diverged(stored: &pb::BackupGroup, part: &pb::LogPart) -> bool {
+    let is_at_cursor = part.entries.is_empty() && !stored.hash.is_empty();
+    part.lacks_cursor || is_at_cursor && part.end.as_ref().is_some_and(|end| end.clock != stored.clock)
+}
+
+/// Whether a restore of `best` would pass over changes of `other` that nobody has given up.
+pub fn competes(best: &pb::BackupManifest, other: &pb::BackupManifest) -> bool {
+    if other.cluster_id == best.cluster_id {
+        let is_rival = other.rival_cut < best.rival_cut
+            && other.cut > best.superseded_until
+            && other.cut <= best.rival_cut;
+        let has_rival = other.rival_cut > best.rival_cut.max(best.superseded_until);
+        return is_rival || has_rival;
+    }
+    // 0.4.0 did not note what a cluster was restored from.
+    let superseded_until = if best.superseded_until == 0 { best.cut } else { best.superseded_until };
+    other.cut > superseded_until
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_compete_until_one_is_given_up() {
+        let manifest =
+            |(cluster, cut, superseded_until, rival_cut): (u8, u64, u64, u64)| pb::BackupManifest {
+                cluster_id: vec![cluster].into(),
+                cut,
+                superseded_until,
+                rival_cut,
+                ..Default::default()
+            };
+        for (case, best, other, expected) in [
+            ("an earlier backup of the same line", (1, 30, 0, 0), (1, 20, 0, 0), false),
+            ("the backup that was restored", (2, 30, 20, 0), (1, 20, 0, 0), false),
+            ("the original went on beside a trial", (2, 30, 20, 0), (1, 25, 0, 0), true),
+            ("the same with a trial of 0.4.0", (2, 30, 0, 0), (1, 35, 0, 0), true),
+            ("a start from older metadata", (1, 30, 0, 20), (1, 20, 0, 0), true),
+            ("its own backup from before it knew", (1, 30, 0, 20), (1, 25, 0, 0), false),
+            ("the original went on beside its image", (1, 40, 0, 0), (1, 30, 0, 20), true),
+            ("older metadata after the review", (1, 40, 20, 0), (1, 20, 0, 0), false),
+        ] {
+            assert_eq!(competes(&manifest(best), &manifest(other)), expected, "{case}");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Makes people choose where backups of several lines compete (BK-8).
+
+use std::fmt;
+
+use eggs_backup_core::lines::competes;
+use eggs_proto::Time;
+use eggs_proto::text::utc_minute;
+
+use super::found::Found;
+use crate::error::{Error, Result};
+
+/// The newest backup of one line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Line {
+    /// From 1.
+    pub number: usize,
+    pub place: String,
+    pub cut: Time,
+    /// For people: how its cluster came about.
+    pub origin: String,
+}
+
+impl Line {
+    fn of(number: usize, found: &Found<'_>) -> Line {
+        let manifest = &found.manifest;
+        let origin = match (manifest.restores, manifest.superseded_until, manifest.rival_cut) {
+            (0, _, 0) => "the original cluster".to_owned(),
+            (0, ..) => "a cluster that was started from older metadata".to_owned(),
+            (_, 0, _) => "a restored cluster".to_owned(),
+            (_, from, _) => format!(
+                "a restored cluster that has the changes up to {} at most, and its own",
+                utc_minute(Time(from))
+            ),
+        };
+        Line { number, place: found.place.name.clone(), cut: found.cut(), origin }
+    }
+
+    pub(crate) fn summary(lines: &[Line]) -> String {
+        let lines = Vec::from_iter(lines.iter().map(Line::to_string));
+        format!(
+            "several lines of backups compete, and each may have changes that the others lack: {}",
+            lines.join("; ")
+        )
+    }
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "line {} is of {}, in {}, by {}",
+            self.number,
+            utc_minute(self.cut),
+            self.place,
+            self.origin
+        )
+    }
+}
+
+/// The backups of the line with this number, or of the only one. Both lists have the best first.
+pub(super) fn choose<'a>(mut left: Vec<&'a Found<'a>>, number: Option<usize>) -> Result<Vec<&'a Found<'a>>> {
+    let mut lines: Vec<Vec<&Found<'_>>> = Vec::new();
+    while let Some(&best) = left.first() {
+        let (others, own) = left.into_iter().partition(|other| competes(&best.manifest, &other.manifest));
+        lines.push(own);
+        left = others;
+    }
+    match number {
+        Some(number) if (1..=lines.len()).contains(&number) => Ok(lines.swap_remove(number - 1)),
+        Some(_) => Err(Error::NoSuchLine(lines.len())),
+        None if lines.len() <= 1 => Ok(lines.pop().unwrap_or_default()),
+        None => Err(Error::SeveralLines(
+            (1..).zip(&lines).map(|(number, line)| Line::of(number, line[0])).collect(),
+        )),
+    }
+}

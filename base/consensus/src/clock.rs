@@ -1,0 +1,71 @@
+//! The clock of a store, and the file `clock`, from which its next start knows how long it was off.
+//!
+//! The file has a [`pb::ClockNote`] and its CRC-32. Its renaming is not synced: an older one only makes the gap seem longer.
+
+use std::path::{Path, PathBuf};
+
+use eggs_daemon::clock::reading;
+use eggs_proto::clock::GuardedClock;
+use eggs_proto::{Message as _, Time, pb};
+use parking_lot::{Mutex, MutexGuard};
+
+const FILE: &str = "clock";
+
+#[derive(Debug)]
+pub(crate) struct SharedClock {
+    clock: Mutex<GuardedClock>,
+    /// Locked while it is written.
+    file: Mutex<PathBuf>,
+}
+
+impl SharedClock {
+    pub(crate) fn open(directory: &Path) -> SharedClock {
+        let clock = GuardedClock::start(read_note(directory), reading());
+        SharedClock { clock: Mutex::new(clock), file: Mutex::new(directory.join(FILE)) }
+    }
+
+    /// The clock at this moment.
+    pub(crate) fn read(&self) -> MutexGuard<'_, GuardedClock> {
+        let mut clock = self.clock.lock();
+        clock.read(reading());
+        clock
+    }
+
+    pub(crate) fn now(&self) -> Time {
+        self.read().now()
+    }
+
+    pub(crate) fn date(&self) -> Time {
+        self.read().date()
+    }
+
+    /// Takes in the time of a group, however far it is ahead of the system's clock: time never goes back.
+    pub(crate) fn raise(&self, to: Time) {
+        self.clock.lock().raise(to);
+    }
+
+    /// Writes the file. Blocks. A full disk keeps the older one.
+    pub(crate) fn save(&self) {
+        let file = self.file.lock();
+        let mut bytes = self.read().note().encode_to_vec();
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        let new = file.with_extension("new");
+        let written = std::fs::write(&new, bytes).and_then(|()| std::fs::File::open(&new)?.sync_data());
+        if let Err(error) = written.and_then(|()| std::fs::rename(&new, &*file)) {
+            tracing::debug!(file = %file.display(), %error, "the time is not noted");
+        }
+    }
+}
+
+fn read_note(directory: &Path) -> Option<pb::ClockNote> {
+    let bytes = std::fs::read(directory.join(FILE)).ok()?;
+    let (note, _) =
+        bytes.split_last_chunk().filter(|(note, crc)| crc32fast::hash(note).to_le_bytes() == **crc)?;
+    pb::ClockNote::decode_slice(note).ok().filter(|note| note.date != 0)
+}
+
+/// An instant at which the store in this directory was still running. `None`: it has noted none.
+pub fn last_running(directory: &Path) -> Option<Time> {
+    let note = read_note(directory)?;
+    Some(note.calendar.unwrap_or_default().instant(Time(note.date)))
+}

@@ -1,0 +1,78 @@
+//! Ends the doubts in which a cluster destroys nothing.
+
+use std::time::{Duration, Instant};
+
+use eggs_client::{Client, ClientError};
+use eggs_proto::backups;
+use eggs_proto::doubt::{self, Doubt};
+use eggs_proto::pb::change_backups::Change;
+
+use crate::{Error, Result, heard_map};
+
+/// The hosts follow a confirmation with their next heartbeats, and may elect new leaders then.
+const FOLLOWED_WITHIN: Duration = Duration::from_secs(30);
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What an admin accepts beyond a pause, a copy or a restore.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Consent {
+    /// The hosts' clocks are right.
+    pub trusts_clock: bool,
+    /// The changes that only a backup has are given up.
+    pub discards_newer: bool,
+}
+
+/// Ends the doubts about clocks, if there are any. Otherwise it resumes collection, and accepts a copy or a restore. Needs an admin.
+/// Returns what it has accepted beyond a pause or a restore, for people.
+///
+/// # Errors
+/// If a doubt lacks its consent, or the cluster is a read-only restore. Nothing has changed then.
+pub async fn end(client: &Client, consent: Consent) -> Result<Vec<String>> {
+    let map = heard_map(client).await?;
+    if backups::is_read_only(&map) {
+        return Err(ClientError::Invalid(backups::READ_ONLY.to_owned()).into());
+    }
+    let (of_clocks, mut others): (Vec<_>, Vec<_>) =
+        doubt::all(&map).into_iter().partition(|doubt| doubt.is_about_clocks());
+    if consent.trusts_clock && !of_clocks.is_empty() {
+        follow_clocks(client).await?;
+        return Ok(of_clocks.iter().map(Doubt::to_string).collect());
+    }
+    // A gap ends by itself.
+    if let Some(&doubt) = of_clocks.iter().find(|doubt| !matches!(doubt, Doubt::Gap(_))) {
+        return Err(needs_consent(doubt, "If the hosts' clocks are right now"));
+    }
+    if let Some(newer) =
+        map.backup_settings.as_ref().and_then(eggs_proto::pb::BackupSettings::unexpected_newer)
+    {
+        if !consent.discards_newer {
+            return Err(needs_consent(Doubt::NewerBackup(newer), "To give them up for good"));
+        }
+        client.change_backups(Change::DiscardNewer(newer.cut)).await?;
+    }
+    client.pause_collection(false).await?;
+    others.retain(|doubt| !matches!(doubt, Doubt::Paused | Doubt::Unknown | Doubt::Restored(_)));
+    Ok(others.iter().map(Doubt::to_string).collect())
+}
+
+fn needs_consent(doubt: Doubt, condition: &str) -> Error {
+    ClientError::Invalid(format!("{doubt}. {condition}, run `{}`", doubt.command())).into()
+}
+
+async fn follow_clocks(client: &Client) -> Result<()> {
+    client.trust_clock().await?;
+    let began = Instant::now();
+    loop {
+        let map = heard_map(client).await?;
+        let left = doubt::all(&map).into_iter().find(|doubt| doubt.is_about_clocks());
+        let is_late = began.elapsed() >= FOLLOWED_WITHIN;
+        match left {
+            Some(doubt) if is_late => {
+                return Err(ClientError::Invalid(format!("the hosts have not followed yet: {doubt}")).into());
+            }
+            Some(_) => tokio::time::sleep(LOOK_INTERVAL).await,
+            None => return Ok(()),
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Finds the copies in a cluster that no follower keeps current. The snapshots of their rounds say where they are.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_client::{Client, Result};
+use eggs_proto::InodeId;
+use eggs_proto::settings::{FOLLOWER_KEY, is_follower_snapshot};
+use eggs_proto::text::utc_minute;
+use futures_util::future::BoxFuture;
+
+use super::record::Stored;
+use super::replica::HOLDER_KEY;
+use crate::Trees;
+use crate::error::unless_missing;
+
+/// An idle follower has a round every minute, and one that waits for a shrinking source within an hour.
+const LATE_AFTER: Duration = Duration::from_secs(2 * 3600);
+
+impl Trees {
+    /// For people: the path of each copy that no [`Follower`](super::Follower) keeps current, with the reason.
+    pub fn stopped_followers(&self) -> BoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(async move {
+            let snapshots = self.client.snapshots().await?.into_iter();
+            let of_rounds = snapshots.filter(|snapshot| is_follower_snapshot(&snapshot.name));
+            let mut stopped = Vec::new();
+            for (copy, path) in
+                BTreeMap::from_iter(of_rounds.map(|snapshot| (snapshot.directory, snapshot.path)))
+            {
+                let problem = unless_missing(problem(&self.client, copy).await)?.flatten();
+                stopped.extend(problem.map(|problem| format!("{path} ({problem})")));
+            }
+            Ok(stopped)
+        })
+    }
+}
+
+async fn problem(client: &Client, copy: InodeId) -> Result<Option<String>> {
+    let directory = client.directory_inode(copy).await?;
+    let record = directory.key(FOLLOWER_KEY)?.get().await?;
+    let Some(stored) = record.and_then(|key| serde_json::from_slice::<Stored>(&key.value).ok()) else {
+        return Ok(None);
+    };
+    if !stored.problem.is_empty() {
+        return Ok(Some(stored.problem));
+    }
+    if directory.key(HOLDER_KEY)?.get().await?.is_none() {
+        return Ok(Some("its follower does not run".to_owned()));
+    }
+    let last = eggs_proto::Time(stored.own_until_ns);
+    Ok((client.now().since(last) > LATE_AFTER)
+        .then(|| format!("no round since {}", utc_minute(client.date_of(last)))))
+}

@@ -1,0 +1,145 @@
+//! Refuses starts that would harm data: a copy of a cluster with the disks of its original, and metadata that is older than its disks.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use eggs_backup_core::place;
+use eggs_blockd::offline::OfflineDisk;
+use eggs_consensus::{Options, last_running, survivors};
+use eggs_daemon::DataDirectory;
+use eggs_proto::clock::STEP_MAX;
+use eggs_proto::text::utc_minute;
+use eggs_proto::{ClusterId, GroupId, Time, pb};
+use futures_util::FutureExt as _;
+
+use crate::error::{StartError, refused};
+use crate::layout::Layout;
+use crate::loss::word;
+use crate::named::Given;
+use crate::survey::{Found, Site, at_once, resolve};
+use crate::{copies, grown, locate};
+
+/// A longer log is read an extra time only if its store has clearly stopped before the backup. The janitor finds the other cases.
+const QUICK_LOG_BYTES: u64 = 16 << 20;
+
+/// Keeps a copy of a data directory from the disks of its original. Each such place in `sites` needs a `given` copy of its disk, and then
+/// counts as empty.
+pub(crate) fn leave_original(
+    data: &Path,
+    cluster: ClusterId,
+    sites: &mut [Site],
+    given: &[Given],
+) -> Result<(), StartError> {
+    for Given { site, .. } in given {
+        if let Some(original) = original_of(site, data, cluster) {
+            return Err(shares_disk(data, &site.path, &original));
+        }
+    }
+    for site in sites {
+        let Some(original) = original_of(site, data, cluster) else { continue };
+        if !given.iter().any(|copy| copy.site.id() == site.id()) {
+            return Err(shares_disk(data, &site.path, &original));
+        }
+        site.found = Found::Vacant;
+    }
+    Ok(())
+}
+
+/// The other data directory of the same cluster that uses the disk at this place.
+fn original_of(site: &Site, data: &Path, cluster: ClusterId) -> Option<PathBuf> {
+    site.disk()?;
+    let other = locate::data_of_disk(&site.real, cluster)?;
+    let layout = Layout::remembered(&other, &copies::manifest(&other)?);
+    let uses_it = (0..layout.disks).any(|n| resolve(&layout.place(n)).1 == site.real);
+    (uses_it && !is_same_directory(&other, data)).then_some(other)
+}
+
+/// Also if it is mounted in two places.
+fn is_same_directory(one: &Path, other: &Path) -> bool {
+    let id = |path: &Path| rustix::fs::stat(path).ok().map(|found| (found.st_dev, found.st_ino));
+    id(one) == id(other)
+}
+
+fn shares_disk(data: &Path, disk: &Path, original: &Path) -> StartError {
+    let why = format!(
+        "it is a copy of {0}, and would change the disks of that cluster, such as {1}. Copy all disks too, and name each copy with \
+         --disk. If this directory replaces {0}, delete or rename that one",
+        original.display(),
+        disk.display()
+    );
+    refused(data, why)
+}
+
+/// Refuses metadata that lacks changes of the backup on its disks. New blocks would get the ids of that backup's (BK-8).
+pub(crate) fn refuse_older(layout: &Layout, cluster: ClusterId) -> Result<(), StartError> {
+    let disks = Vec::from_iter((0..layout.disks).filter(|&n| !layout.is_retired(n)).map(|n| layout.place(n)));
+    let read = |disk: &Path| place::newest(&OfflineDisk::borrow(disk).ok()?).now_or_never()?.ok()?;
+    let manifests = at_once(&disks, read).into_iter().flatten().flatten();
+    let newest = manifests
+        .filter(|manifest| manifest.cluster_id[..] == cluster.0[..])
+        .max_by_key(|manifest| manifest.cut);
+    // Other hosts may have what this one lacks.
+    let Some(newest) = newest.filter(|_| !grown::is_grown(&layout.data)) else { return Ok(()) };
+    let hosts = Vec::from_iter((0..layout.hosts).map(|host| layout.folder(host)));
+    if !lacks(&hosts, &newest, |store| may_be_older(store, Time(newest.cut))) {
+        return Ok(());
+    }
+    let why = format!(
+        "its metadata is older than its disks, whose backup of {} has later changes. It was not started. If this is an old copy, \
+         start the newer directory. To give up those changes, move the directories `backup` off the disks. Else restore that \
+         backup: eggsctl restore {} --data {}",
+        utc_minute(Time(newest.cut)),
+        Vec::from_iter(disks.iter().map(|disk| word(disk))).join(" "),
+        word(&layout.data)
+    );
+    Err(refused(&layout.data, why))
+}
+
+/// Whether the stopped stores of these hosts lack entries that a backup of their cluster has. False if one cannot be read.
+pub fn is_older_than(hosts: &[PathBuf], backup: &pb::BackupManifest) -> bool {
+    lacks(hosts, backup, |_| true)
+}
+
+fn lacks(hosts: &[PathBuf], backup: &pb::BackupManifest, is_suspect: impl Fn(&Path) -> bool) -> bool {
+    ["shard", "crossdir"].into_iter().any(|kind| {
+        let stores = Vec::from_iter(hosts.iter().map(|host| host.join(kind)));
+        if !stores.iter().all(|store| is_suspect(store)) {
+            return false;
+        }
+        let ends = log_ends(&stores, kind, backup).unwrap_or_default();
+        let is_later = |stored: &pb::BackupGroup| {
+            ends.get(&GroupId(stored.group as u16)).is_some_and(|&end| end < (stored.term, stored.index))
+        };
+        backup.groups.iter().any(is_later)
+    })
+}
+
+fn may_be_older(store: &Path, cut: Time) -> bool {
+    let files = store.join("log").read_dir().into_iter().flatten().flatten();
+    let log_bytes: u64 = files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
+    last_running(store)
+        .is_none_or(|last| last < cut && (log_bytes <= QUICK_LOG_BYTES || cut.since(last) > STEP_MAX))
+}
+
+/// Term and index of the last entry of each group, in any of the stores.
+fn log_ends(
+    stores: &[PathBuf],
+    name: &'static str,
+    backup: &pb::BackupManifest,
+) -> Option<BTreeMap<GroupId, (u64, u64)>> {
+    let mut ends = BTreeMap::new();
+    for directory in stores.iter().cloned() {
+        let cluster = DataDirectory::peek(&directory, name).ok()??;
+        if backup.cluster_id[..] != cluster.0[..] || !directory.join("log").is_dir() {
+            return None;
+        }
+        let locked = DataDirectory::open(&directory, name).ok()?;
+        let options =
+            Options { name, directory, store: locked.store(), lease: false, snapshot_bytes_per_second: 0 };
+        for group in survivors(&options, None).ok()? {
+            let end: &mut (u64, u64) = ends.entry(group.group).or_default();
+            *end = (group.term, group.index).max(*end);
+        }
+    }
+    Some(ends)
+}

@@ -1,0 +1,58 @@
+//! Removes the backups of disks that are no longer places, or that keep a purge from freeing space. None goes before it was compared
+//! with the cluster (BK-8).
+
+use eggs_backup_core::{BackupError, Source as _, choose, lines, place};
+use eggs_proto::doubt::Destruction;
+use eggs_proto::{BlockServiceId, Time, pb};
+
+use super::{INTERVAL, note_if_ahead};
+use crate::context::Context;
+
+/// Does not end.
+pub(super) async fn run(context: &Context) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let map = context.map.get();
+        let places = context.backups.disks();
+        for id in choose::abandoned(&map, &places) {
+            clear(context, id, || context.backups.complete_disks().as_ref() == Some(&places)).await;
+        }
+        for id in in_the_way(context, &map).await {
+            clear(context, id, || !context.backups.is_held()).await;
+        }
+    }
+}
+
+async fn in_the_way(context: &Context, map: &pb::ClusterMapReply) -> Vec<BlockServiceId> {
+    if !map.stores.iter().any(|store| store.full) {
+        return Vec::new();
+    }
+    let Ok(pins) = context.upkeep.pins().await else { return Vec::new() };
+    choose::in_the_way(map, context.now().since(Time(pins.purge_fence)))
+}
+
+async fn clear(context: &Context, id: BlockServiceId, may_go: impl Fn() -> bool) {
+    if let Err(error) = try_clear(context, id, may_go).await {
+        tracing::debug!(disk = %id, %error, "an old backup is not removed yet");
+        note_if_ahead(context, id, &error).await;
+    }
+}
+
+async fn try_clear(
+    context: &Context,
+    id: BlockServiceId,
+    may_go: impl Fn() -> bool,
+) -> Result<(), BackupError> {
+    let served = context.upkeep.backup_place(id);
+    let newest = place::newest(&served).await?;
+    if let Some(unknown) = newest.filter(|newest| Time(newest.cut) > context.review().known_until) {
+        lines::is_continued(context, context.registry.cluster(), id, &unknown).await?;
+    }
+    // A janitor that has taken over may have chosen this disk.
+    let map = context.registry.map(false).await.map_err(|error| BackupError::Source(error.to_string()))?;
+    if context.is_chosen(&map) && !Destruction::Thinning.waits(&map) && may_go() {
+        tracing::info!(disk = %id, "removing the backup of a disk");
+        place::clear(&served).await?;
+    }
+    Ok(())
+}

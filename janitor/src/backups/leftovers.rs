@@ -1,0 +1,104 @@
+//! Erases the blocks that a cluster wrote after the backup from which this one was restored.
+//!
+//! A restore leaves their ids out (BK-4), so no file can have them. They stay while any backup of another line may name them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_backup_core::{BackupError, Listing, Source as _, place};
+use eggs_proto::doubt::Destruction;
+use eggs_proto::{BlockId, BlockServiceId, flags, mac, pb};
+
+use crate::context::Context;
+
+/// The pause doubles while something is left. A bucket keeps the old backups for days.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+/// Sweeps each disk and bucket once. Does not end.
+pub(super) async fn run(context: &Context) {
+    let mut swept = BTreeSet::new();
+    let mut pause = PAUSE_MIN;
+    loop {
+        context.until(|map| !due(map, &swept).is_empty()).await;
+        if let Err(error) = sweep_all(context, &mut swept).await {
+            tracing::debug!(%error, "blocks from before the restore are not erased yet");
+        }
+        let is_done = due(&context.map.get(), &swept).is_empty();
+        pause = if is_done { PAUSE_MIN } else { PAUSE_MAX.min(pause * 2) };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+fn due<'m>(map: &'m pb::ClusterMapReply, swept: &BTreeSet<u64>) -> Vec<&'m pb::BlockServiceInfo> {
+    let is_restored = map.backup_settings.as_ref().is_some_and(|settings| settings.restores > 0);
+    // A disk that is away may have a newer backup.
+    let is_away = |info: &pb::BlockServiceInfo| {
+        info.flags & (flags::BUCKET | flags::DECOMMISSIONED) == 0 && !is_usable(info)
+    };
+    if !is_restored || Destruction::Thinning.waits(map) || map.block_services.iter().any(is_away) {
+        return Vec::new();
+    }
+    map.block_services.iter().filter(|info| is_usable(info) && !swept.contains(&info.id)).collect()
+}
+
+fn is_usable(info: &pb::BlockServiceInfo) -> bool {
+    flags::readable(info.flags) && !info.read_only && info.last_seen != 0
+}
+
+async fn sweep_all(context: &Context, swept: &mut BTreeSet<u64>) -> Result<(), BackupError> {
+    let map = context.registry.map(true).await.map_err(|error| BackupError::Source(error.to_string()))?;
+    let rows = context.read_registry(pb::ReadRegistry::default()).await.map_err(BackupError::Source)?;
+    let (buckets, disks): (Vec<_>, Vec<_>) =
+        due(&map, swept).into_iter().partition(|info| flags::is_bucket(info.flags));
+    // The backup of one disk names blocks on all of them, and in the buckets.
+    for services in [disks, buckets] {
+        for service in &services {
+            if has_other_line(context, BlockServiceId(service.id)).await? {
+                return Ok(());
+            }
+        }
+        for service in services {
+            sweep(context, service, &rows.skipped_blocks).await.map_err(BackupError::Place)?;
+            swept.insert(service.id);
+        }
+    }
+    Ok(())
+}
+
+async fn has_other_line(context: &Context, id: BlockServiceId) -> Result<bool, BackupError> {
+    let served = context.upkeep.backup_place(id);
+    let Some(&oldest) = Listing::read(&served).await?.manifests().first() else { return Ok(false) };
+    Ok(place::read_manifest(&served, oldest).await?.cluster_id[..] != context.registry.cluster().0[..])
+}
+
+async fn sweep(
+    context: &Context,
+    service: &pb::BlockServiceInfo,
+    skipped: &[pb::BlockIdRange],
+) -> Result<(), String> {
+    let id = BlockServiceId(service.id);
+    let key: mac::Key = service.key[..].try_into().map_err(|_| format!("the key of {id} is not known"))?;
+    let request = |block: u64| {
+        let certificate = Bytes::copy_from_slice(&mac::erase_certificate(&key, id, BlockId(block)));
+        pb::EraseBlock { block_service: id.0, block, certificate }
+    };
+    let mut next = (!skipped.is_empty()).then(String::new);
+    while let Some(page) = next {
+        if let Some(doubt) = Destruction::Thinning.stopped_by(&context.map.get()) {
+            return Err(doubt.to_string());
+        }
+        let listed =
+            context.upkeep.list_blocks(id, skipped, page).await.map_err(|error| error.to_string())?;
+        let blocks = listed.objects.iter().filter_map(|object| u64::from_str_radix(&object.name, 16).ok());
+        let left =
+            blocks.filter(|block| skipped.iter().any(|range| (range.start..range.end).contains(block)));
+        for proof in context.upkeep.erase_blocks(left.map(request).collect()).await {
+            proof?;
+            metrics::counter!("eggs_janitor_erased_blocks_total").increment(1);
+        }
+        next = Some(listed.next_page).filter(|page| !page.is_empty());
+    }
+    Ok(())
+}

@@ -1,0 +1,62 @@
+//! Converts between the cluster's instants and dates (ADR 0085).
+//!
+//! They are the same unless a wrong clock has moved the instants ahead, which never go back. After a *correction* they run at nine tenths
+//! of their speed, until the dates have caught up.
+
+use crate::limits::CLOCK_AHEAD_MAX;
+use crate::{Time, pb};
+
+/// Older corrections are forgotten, and the instants after them are then shown as they are.
+const CORRECTIONS_MAX: usize = 16;
+
+impl pb::Calendar {
+    /// Records that the date was right at this instant.
+    pub fn confirm(&mut self, instant: Time, date: Time) {
+        let confirmed = pb::DatedInstant { instant: instant.0, date: date.0 };
+        self.confirmed = Some(confirmed);
+        if instant.since(self.instant(date)) > CLOCK_AHEAD_MAX {
+            self.corrections.push(confirmed);
+        }
+        if self.corrections.len() > CORRECTIONS_MAX {
+            self.corrections.remove(0);
+        }
+    }
+
+    /// The cluster's instant at a date.
+    pub fn instant(&self, date: Time) -> Time {
+        let Some(last) = self.corrections.iter().rfind(|correction| correction.date <= date.0) else {
+            return date;
+        };
+        let elapsed = date.0 - last.date;
+        date.max(Time(last.instant.saturating_add(elapsed - elapsed / 10)))
+    }
+
+    /// The date of an instant. One that a wrong clock has given gets the date of its correction.
+    pub fn date(&self, instant: Time) -> Time {
+        let latest = |correction: &pb::DatedInstant| {
+            let elapsed = instant.0.saturating_sub(correction.instant);
+            Time(correction.date.saturating_add(elapsed).saturating_add(elapsed / 9))
+        };
+        self.corrections.iter().map(latest).fold(instant, Time::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instants_and_dates_meet_again_after_corrections() {
+        let hours = |hours: u64| Time(hours * 3_600_000_000_000);
+        let mut calendar = pb::Calendar::default();
+        calendar.confirm(hours(50), hours(90));
+        assert_eq!(calendar.corrections, []);
+        calendar.confirm(hours(110), hours(100));
+        calendar.confirm(hours(170), hours(150));
+        for (date, instant) in [(99, 99), (100, 110), (120, 128), (160, 179), (350, 350), (400, 400)] {
+            assert_eq!(calendar.instant(hours(date)), hours(instant));
+            assert_eq!(calendar.date(hours(instant)), hours(date));
+        }
+        assert_eq!(calendar.date(hours(105)), hours(100));
+    }
+}

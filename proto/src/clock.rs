@@ -1,0 +1,290 @@
+//! The clock of a store, which does not follow a leap of its host's clock (ADR 0085).
+//!
+//! There are three times. The *wall* is what the host says. The *date* is what the store believes: the wall, or after a leap what a steady
+//! clock has counted since. An *instant* orders changes, and is the date unless the [calendar](crate::calendar) has a correction.
+
+use std::time::Duration;
+
+use crate::limits::CLOCK_AHEAD_MAX;
+use crate::time::HybridClock;
+use crate::{Time, pb};
+
+/// A longer step of the wall is a leap.
+pub const STEP_MAX: Duration = CLOCK_AHEAD_MAX;
+/// A host may have been off or asleep for this long. A longer time needs the word of other hosts, or of an admin.
+pub const GAP_MAX: Duration = Duration::from_secs(15 * 24 * 3600);
+/// A wrong clock is usually corrected within this time. Until then a gap or a leap ends no deadline.
+pub const SETTLING: Duration = Duration::from_secs(300);
+/// Instants that are further ahead of the date stand still because of a wrong clock. No client can push them that far.
+pub const LEAD_MAX: Duration = CLOCK_AHEAD_MAX.saturating_mul(2);
+/// A shorter gap is a restart.
+const RESTART_MAX: Duration = Duration::from_secs(600);
+
+/// The host's clocks at one moment.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Reading {
+    pub wall: Time,
+    /// Since any beginning. Nobody can set it, and it counts the time that the host sleeps.
+    pub steady: Duration,
+}
+
+/// All methods speak of the moment of the last [`GuardedClock::read`].
+#[derive(Debug, Clone, Default)]
+pub struct GuardedClock {
+    last: Reading,
+    date: Time,
+    /// The wall has not been plausible since the start, so the time that the store was off is not known yet.
+    is_adrift: bool,
+    /// The part of the date that only the wall at a start vouches for.
+    gap: Duration,
+    /// By the steady clock.
+    gap_ends_at: Duration,
+    calendar: pb::Calendar,
+    instants: HybridClock,
+    /// The latest instant that is known to be in a log.
+    logged: Time,
+}
+
+fn are_near(one: Time, other: Time) -> bool {
+    Duration::from_nanos(one.0.abs_diff(other.0)) <= STEP_MAX
+}
+
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
+impl GuardedClock {
+    /// `note` is from the last run. A store without one believes its host.
+    pub fn start(note: Option<pb::ClockNote>, now: Reading) -> GuardedClock {
+        let note = note.unwrap_or(pb::ClockNote { date: now.wall.0, ..Default::default() });
+        let mut clock = GuardedClock {
+            last: now,
+            date: Time(note.date),
+            is_adrift: true,
+            gap: Duration::from_nanos(note.gap_ns),
+            gap_ends_at: now.steady + SETTLING,
+            calendar: note.calendar.unwrap_or_default(),
+            ..GuardedClock::default()
+        };
+        clock.read(now);
+        clock
+    }
+
+    /// Moves on to a later moment.
+    pub fn read(&mut self, now: Reading) -> &mut GuardedClock {
+        let elapsed = now.steady.saturating_sub(self.last.steady);
+        self.last = now;
+        // The kernel takes the length of a sleep from the hardware clock, which may be wrong, too.
+        if elapsed <= GAP_MAX {
+            self.date = self.date.saturating_add(elapsed);
+        }
+        let ahead = now.wall.since(self.date);
+        let was_off = self.is_adrift && !ahead.is_zero() && ahead <= GAP_MAX;
+        if was_off && ahead > RESTART_MAX {
+            // An earlier gap has settled meanwhile.
+            self.gap = ahead;
+            self.gap_ends_at = now.steady + SETTLING;
+        }
+        if was_off || are_near(now.wall, self.date) {
+            self.date = now.wall;
+            self.is_adrift = false;
+            if now.steady >= self.gap_ends_at {
+                self.gap = Duration::ZERO;
+            }
+        }
+        self
+    }
+
+    pub fn date(&self) -> Time {
+        self.date
+    }
+
+    /// An instant after all that were given or observed.
+    pub fn now(&mut self) -> Time {
+        self.instants.now(self.instant_of_date())
+    }
+
+    /// The date by which locks and other deadlines end at `instant`. `None`: the instant is that date.
+    pub fn deadline_date(&self, instant: Time) -> Option<Time> {
+        let sure = self.date.saturating_sub(self.gap);
+        (instant.since(sure) > CLOCK_AHEAD_MAX).then_some(sure.max(Time(1)))
+    }
+
+    /// As [`HybridClock::observe`]. While instants stand still, those just after them are believed, so that backups go on.
+    pub fn observe(&mut self, seen: Time) -> bool {
+        let present = if self.lead() > LEAD_MAX { self.now() } else { self.instant_of_date() };
+        self.instants.observe(seen, present)
+    }
+
+    /// Takes in the instant of a log's entry, however far it is ahead.
+    pub fn raise(&mut self, logged: Time) {
+        self.logged = self.logged.max(logged);
+        self.instants.observe(logged, logged);
+    }
+
+    /// For how long instants will stand still.
+    pub fn lead(&self) -> Duration {
+        self.instants.lead(self.instant_of_date())
+    }
+
+    pub fn note(&self) -> pb::ClockNote {
+        pb::ClockNote { date: self.date.0, gap_ns: nanos(self.gap), calendar: Some(self.calendar.clone()) }
+    }
+
+    pub fn report(&self) -> pb::ClockReport {
+        let wall = self.last.wall.0;
+        let leap_ns = wall.wrapping_sub(self.date.0).cast_signed();
+        pb::ClockReport { wall, leap_ns, gap_ns: nanos(self.gap), logged: self.logged.0 }
+    }
+
+    /// On the registry's leader: answers the report of a store. `calendar` is that of the registry's rows.
+    pub fn answer(&mut self, report: &pb::ClockReport, calendar: Option<&pb::Calendar>) -> pb::ClusterClock {
+        self.raise(Time(report.logged));
+        self.learn(calendar);
+        let calendar = calendar.cloned();
+        pb::ClusterClock { date: self.date.0, gap_ns: nanos(self.gap), logged: self.logged.0, calendar }
+    }
+
+    /// Takes in the registry's answer, which is at most `age` old. A store that believes its own host keeps its date, so a wrong clock
+    /// of the registry's leader does not spread.
+    pub fn follow(&mut self, cluster: &pb::ClusterClock, age: Duration) {
+        self.learn(cluster.calendar.as_ref());
+        self.raise(Time(cluster.logged));
+        let date = Time(cluster.date);
+        let is_confirmed = are_near(self.last.wall, date);
+        if is_confirmed || self.has_leapt() {
+            self.gap = self.gap.min(Duration::from_nanos(cluster.gap_ns));
+        }
+        if is_confirmed {
+            self.set(self.last.wall);
+        } else if self.has_leapt() {
+            self.set(self.date.clamp(date, date.saturating_add(age)));
+        }
+    }
+
+    /// Follows a confirmation that is new to this store.
+    fn learn(&mut self, calendar: Option<&pb::Calendar>) {
+        let known = self.calendar.confirmed.unwrap_or_default();
+        let Some(calendar) = calendar else { return };
+        let Some(confirmed) = calendar.confirmed.filter(|new| new.instant > known.instant) else { return };
+        self.calendar = calendar.clone();
+        let date = Time(confirmed.date);
+        if are_near(self.last.wall, date) {
+            self.gap = Duration::ZERO;
+            self.set(self.last.wall);
+        } else if self.has_leapt() {
+            self.set(date);
+        }
+    }
+
+    fn set(&mut self, date: Time) {
+        let goes_back = self.date.since(date) > STEP_MAX;
+        self.date = date;
+        if goes_back && self.lead() > CLOCK_AHEAD_MAX {
+            // As after a restart: instants of a wrong clock that no log has are forgotten.
+            self.instants = HybridClock::default();
+            self.raise(self.logged);
+        }
+    }
+
+    fn has_leapt(&self) -> bool {
+        self.date != self.last.wall
+    }
+
+    fn instant_of_date(&self) -> Time {
+        self.calendar.instant(self.date)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: i64 = 24 * 3600;
+
+    fn date(seconds: i64) -> Time {
+        Time((1_800_000_000 + seconds) as u64 * 1_000_000_000)
+    }
+
+    fn at(steady: u64, wall: i64) -> Reading {
+        Reading { wall: date(wall), steady: Duration::from_secs(steady) }
+    }
+
+    fn restarted(wall: i64) -> GuardedClock {
+        GuardedClock::start(Some(GuardedClock::start(None, at(0, 0)).note()), at(0, wall))
+    }
+
+    #[test]
+    fn a_leap_moves_no_instant_and_ends_with_its_correction() {
+        for leap in [400 * DAY, DAY, 120, -120, -400 * DAY] {
+            let mut clock = restarted(0);
+            assert_eq!(clock.read(at(10, 10 + leap)).now(), date(10), "{leap}");
+            assert_eq!(clock.read(at(9000, 9000 + leap)).now(), date(9000));
+            assert_eq!(clock.report().leap_ns, leap * 1_000_000_000);
+            assert!(!clock.observe(date(9000 + leap.abs())));
+            assert_eq!(clock.read(at(9010, 9011)).now(), date(9011));
+            assert_eq!(clock.report().leap_ns, 0);
+        }
+    }
+
+    #[test]
+    fn a_sleep_is_no_leap() {
+        let mut clock = restarted(0);
+        let now = clock.read(at(7 * DAY as u64, 7 * DAY)).now();
+        assert_eq!((now, clock.deadline_date(now)), (date(7 * DAY), None));
+    }
+
+    #[test]
+    fn a_weekend_ends_deadlines_once_the_clock_has_settled() {
+        let mut clock = restarted(3 * DAY);
+        let now = clock.now();
+        assert_eq!((now, clock.deadline_date(now)), (date(3 * DAY), Some(date(0))));
+        let again = GuardedClock::start(Some(clock.note()), at(0, 3 * DAY));
+        assert_eq!(again.deadline_date(now), Some(date(0)));
+        let mut corrected = clock.clone();
+        let now = corrected.read(at(400, 400)).now();
+        assert_eq!(corrected.deadline_date(now), Some(date(400)));
+        let now = clock.read(at(400, 3 * DAY + 400)).now();
+        assert_eq!(clock.deadline_date(now), None);
+    }
+
+    #[test]
+    fn a_wrong_clock_at_a_start_is_followed_once_it_is_plausible() {
+        for wrong in [400 * DAY, -400 * DAY] {
+            let mut clock = restarted(wrong);
+            assert_eq!(clock.now(), date(0));
+            assert_eq!(clock.read(at(5, 2 * DAY)).now(), date(2 * DAY));
+            assert_eq!(clock.read(at(6, 4 * DAY)).now(), date(2 * DAY + 1));
+        }
+    }
+
+    #[test]
+    fn a_store_takes_the_word_of_the_registry_unless_it_believes_its_host() {
+        let follow = |mut clock: GuardedClock, registry: i64| {
+            clock.now();
+            clock.follow(&pb::ClusterClock { date: date(registry).0, ..Default::default() }, Duration::ZERO);
+            (clock.date(), clock.lead().as_secs(), clock.report().gap_ns)
+        };
+        assert_eq!(follow(restarted(90 * DAY), 90 * DAY), (date(90 * DAY), 0, 0));
+        assert_eq!(follow(restarted(3 * DAY), 3 * DAY), (date(3 * DAY), 0, 0));
+        assert_eq!(follow(restarted(400 * DAY), DAY), (date(DAY), 0, 0));
+        assert_eq!(follow(restarted(0), 400 * DAY), (date(0), 0, 0));
+        let mut corrected = restarted(3 * DAY);
+        corrected.read(at(1, 1));
+        assert_eq!(follow(corrected, 1), (date(1), 0, 0));
+    }
+
+    #[test]
+    fn a_confirmation_frees_instants_that_stand_still_and_ends_no_deadline() {
+        let mut clock = restarted(0);
+        assert!(clock.observe(date(60)) && !clock.observe(date(61)));
+        clock.raise(date(400 * DAY));
+        assert!(clock.observe(date(400 * DAY + 1)));
+        let mut calendar = pb::Calendar::default();
+        calendar.confirm(clock.now(), date(0));
+        clock.answer(&pb::ClockReport::default(), Some(&calendar));
+        let now = clock.read(at(100, 100)).now();
+        assert_eq!(now.since(date(400 * DAY + 1)).as_secs(), 90);
+        assert_eq!((clock.lead(), clock.deadline_date(now)), (Duration::ZERO, Some(date(100))));
+    }
+}

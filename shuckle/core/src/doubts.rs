@@ -1,0 +1,245 @@
+//! Finds the doubts that heartbeats show, and logs what ends them (RG-43, ADR 0085). [`eggs_proto::doubt`] says what waits meanwhile.
+
+use std::time::Duration;
+
+use eggs_machine::{Table, TableError, Tx};
+use eggs_proto::clock::{GAP_MAX, LEAD_MAX, SETTLING, STEP_MAX};
+use eggs_proto::doubt::{self, Destruction};
+use eggs_proto::limits::LEVEL_DRIVES;
+use eggs_proto::text::utc_minute;
+use eggs_proto::tiers::{REIGNS_MAX, is_bucket};
+use eggs_proto::{Message as _, RegistryError, ServiceError as _, Time, pb};
+use pb::registry_command::Command;
+use pb::registry_reply::Result as Reply;
+
+use crate::health::{Health, Step, log};
+use crate::history::events;
+use crate::hosts::clock_off;
+use crate::machine::{Stop, conflict, founding};
+use crate::stores::StoreHealth;
+use crate::{SharedMap, level, schema};
+
+/// Clocks that were set back by no more than this are believed once they have settled. That covers a hardware clock in local time.
+const SET_BACK_MAX: Duration = Duration::from_secs(24 * 3600);
+/// A bucket tells a running cluster from an image of it that is older than this.
+const REIGN_INTERVAL: Duration = Duration::from_secs(300);
+/// Those of the earliest hosts drop out.
+const BIRTHMARKS_MAX: usize = 64;
+
+/// What this leader remembers, by the registry's stopwatch.
+#[derive(Debug, Default)]
+pub(crate) struct Watch {
+    /// The present leap in seconds, and when it was first seen.
+    leap: Option<(i64, Time)>,
+    /// When the reign before this one began.
+    reign_before: Option<u64>,
+    reign_noted_at: Time,
+}
+
+/// Rounds to whole minutes, so that the map keeps its version.
+pub(crate) fn rounded_seconds(nanoseconds: i64) -> i64 {
+    let seconds = nanoseconds / 1_000_000_000;
+    (seconds + 30 * seconds.signum()) / 60 * 60
+}
+
+/// Whether the cluster follows a leap of so many seconds by itself, once it has settled.
+pub(crate) fn is_plausible(leap: i64) -> bool {
+    let most = if leap > 0 { GAP_MAX } else { SET_BACK_MAX };
+    leap.unsigned_abs() <= most.as_secs()
+}
+
+/// Of two in the middle, the greater one.
+fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
+    let mut values = Vec::from_iter(values);
+    values.sort_unstable();
+    values.get(values.len() / 2).copied()
+}
+
+impl Health {
+    /// Adds the doubts to a map that has all else.
+    pub(crate) fn add_doubts(&self, meta: &pb::RegistryMetaRow, map: &mut pb::ClusterMapReply) {
+        let now = Time(map.now);
+        let on_time = self.heard_stores(now).filter(|store| !clock_off(store.clock_offset));
+        let lead = median(on_time.map(|store| store.clock_lead))
+            .filter(|&lead| Duration::from_nanos(lead) > LEAD_MAX);
+        let gap = median(self.heard_stores(now).filter_map(|store| Some(store.clock?.gap_ns)));
+        let seconds = |time: Option<u64>| rounded_seconds(time.unwrap_or(0).cast_signed()).unsigned_abs();
+        let marks = self.birthmarks();
+        let doubts = pb::Doubts {
+            leap_seconds: self.leap_seconds(now),
+            lead_seconds: seconds(lead),
+            gap_seconds: seconds(gap),
+            is_copy: is_copy(meta, &marks),
+            is_unknown: marks.is_empty() && !meta.birthmarks.is_empty(),
+        };
+        map.doubts = (doubts != pb::Doubts::default()).then_some(doubts);
+        map.collection_paused |= !doubt::all(map).is_empty();
+    }
+
+    /// The step for an admin who says that the clocks are right.
+    pub(crate) fn trust_clock(&self, view: &dyn Table, now: Time) -> Result<Step, Stop> {
+        level::reached(view, LEVEL_DRIVES, "confirming the clocks is")?;
+        let wall = self.common_wall(now)?;
+        Ok(log(Command::ConfirmClock(wall.0)))
+    }
+
+    /// What the leader logs by itself: a leap that has settled, a new data directory, or its reign.
+    pub(crate) fn next_note(&mut self, view: &dyn Table, now: Time) -> Result<Option<Command>, TableError> {
+        let Some(meta) = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_DRIVES) else {
+            return Ok(None);
+        };
+        if let Some(wall) = self.settled_leap(now) {
+            return Ok(Some(Command::ConfirmClock(wall.0)));
+        }
+        let marks = self.birthmarks();
+        if !is_copy(&meta, &marks) && marks.iter().any(|mark| !meta.birthmarks.contains(mark)) {
+            return Ok(Some(Command::NoteBirthmarks(pb::Birthmarks { marks })));
+        }
+        Ok(self.next_reign(&meta, now))
+    }
+
+    /// Only a bucket needs to know how long a reign has lasted.
+    fn next_reign(&mut self, meta: &pb::RegistryMetaRow, now: Time) -> Option<Command> {
+        let last = meta.reigns.last().map_or(0, |reign| reign.began_at);
+        let is_new = *self.doubts.reign_before.get_or_insert(last) == last;
+        let mut reports = self.services.values().map(|service| &service.report);
+        let is_due = is_new
+            || now.since(self.doubts.reign_noted_at) >= REIGN_INTERVAL
+                && reports.any(|report| is_bucket(report.storage_class, &report.path));
+        if is_due {
+            self.doubts.reign_noted_at = now;
+        }
+        is_due.then_some(Command::NoteReign(is_new))
+    }
+
+    /// What the clocks show, if their leap may be right and has lasted. A virtual machine that was paused makes such a leap.
+    fn settled_leap(&mut self, now: Time) -> Option<Time> {
+        let leap = self.leap_seconds(now);
+        let is_same = |(known, _): &(i64, Time)| known.abs_diff(leap) <= STEP_MAX.as_secs();
+        self.doubts.leap = (leap != 0).then(|| self.doubts.leap.filter(is_same).unwrap_or((leap, now)));
+        self.doubts.leap.take_if(|(_, since)| is_plausible(leap) && now.since(*since) >= SETTLING)?;
+        self.common_wall(now).ok()
+    }
+
+    /// 0 unless most stores have seen a leap.
+    fn leap_seconds(&self, now: Time) -> i64 {
+        let all = Vec::from_iter(self.heard_stores(now).filter_map(|store| store.clock));
+        let leaps = Vec::from_iter(all.iter().map(|clock| clock.leap_ns).filter(|&leap| leap != 0));
+        let are_most = 2 * leaps.len() > all.len();
+        median(leaps.into_iter()).filter(|_| are_most).map_or(0, rounded_seconds)
+    }
+
+    /// What the clocks of most stores show.
+    fn common_wall(&self, now: Time) -> Result<Time, pb::Error> {
+        let wall =
+            |store: &StoreHealth| Some(Time(store.clock?.wall).saturating_add(now.since(store.last_seen)));
+        let walls = Vec::from_iter(self.heard_stores(now).filter_map(wall));
+        let middle =
+            median(walls.iter().copied()).ok_or_else(|| RegistryError::Busy.with("no host has reported"))?;
+        let agree = walls.iter().filter(|wall| Duration::from_nanos(wall.0.abs_diff(middle.0)) <= STEP_MAX);
+        match 2 * agree.count() > walls.len() {
+            true => Ok(middle),
+            false => Err(conflict("the hosts' clocks do not agree: synchronize them first".to_owned())),
+        }
+    }
+
+    fn heard_stores(&self, now: Time) -> impl Iterator<Item = &StoreHealth> {
+        self.stores.keys().filter_map(move |&id| self.heard(id, now))
+    }
+
+    /// Of the registry's stores.
+    fn birthmarks(&self) -> Vec<u64> {
+        let stores = self.stores.values().filter(|store| store.kind == pb::StoreKind::StoreShuckle);
+        stores.map(|store| store.birthmark).filter(|&mark| mark != 0).take(BIRTHMARKS_MAX).collect()
+    }
+}
+
+/// Hosts that are moved or replaced one by one always leave a known directory.
+fn is_copy(meta: &pb::RegistryMetaRow, marks: &[u64]) -> bool {
+    !meta.birthmarks.is_empty()
+        && !marks.is_empty()
+        && !marks.iter().any(|mark| meta.birthmarks.contains(mark))
+}
+
+impl SharedMap {
+    /// Refuses a purge while the cluster is in doubt.
+    ///
+    /// # Errors
+    /// `Conflict`, with what was seen.
+    pub fn check_purge(&self) -> Result<(), pb::Error> {
+        let Some(doubt) = Destruction::Purge.stopped_by(&self.whole) else { return Ok(()) };
+        Err(conflict(format!(
+            "nothing can be purged now, because {doubt}: `eggsctl status` says how to go on"
+        )))
+    }
+}
+
+/// The calendar for the answer to a heartbeat.
+///
+/// # Errors
+/// If the table fails.
+pub fn calendar(view: &dyn Table) -> Result<Option<pb::Calendar>, TableError> {
+    Ok(schema::meta(view)?.and_then(|meta| meta.calendar))
+}
+
+/// Gives a command the date by which deadlines end, once all replicas obey that.
+///
+/// # Errors
+/// If the table fails.
+pub fn dated(
+    view: &dyn Table,
+    command: pb::RegistryCommand,
+    date: Option<Time>,
+) -> Result<pb::RegistryCommand, TableError> {
+    let Some(date) = date else { return Ok(command) };
+    let is_obeyed = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_DRIVES);
+    Ok(pb::RegistryCommand { date: if is_obeyed { date.0 } else { 0 }, ..command })
+}
+
+pub(crate) fn confirm_clock(tx: &mut Tx<'_>, time: Time, date: Time) -> Result<Reply, Stop> {
+    let reply = change(tx, |meta| meta.calendar.get_or_insert_default().confirm(time, date))?;
+    events::happened(
+        tx,
+        time,
+        "clock_confirmed",
+        "",
+        format!("the cluster follows its clocks, which show {}", utc_minute(date)),
+    )?;
+    Ok(reply)
+}
+
+pub(crate) fn note_birthmarks(tx: &mut Tx<'_>, mut marks: Vec<u64>) -> Result<Reply, Stop> {
+    change(tx, |meta| {
+        meta.birthmarks.retain(|known| !marks.contains(known));
+        marks.append(&mut meta.birthmarks);
+        marks.truncate(BIRTHMARKS_MAX);
+        meta.birthmarks = marks;
+    })
+}
+
+pub(crate) fn note_reign(tx: &mut Tx<'_>, time: Time, is_new: bool) -> Result<Reply, Stop> {
+    change(tx, |meta| {
+        let continued = meta.reigns.pop_if(|_| !is_new);
+        meta.reigns
+            .push(pb::Reign { began_at: continued.map_or(time.0, |reign| reign.began_at), noted_at: time.0 });
+        if meta.reigns.len() > REIGNS_MAX {
+            meta.reigns.remove(0);
+        }
+    })
+}
+
+/// Tells followers that they may have what the cluster has lost.
+pub(crate) fn note_loss(tx: &mut Tx<'_>, time: Time) -> Result<Reply, Stop> {
+    change(tx, |meta| {
+        if meta.level >= LEVEL_DRIVES {
+            meta.went_back_at = time.0;
+        }
+    })
+}
+
+fn change(tx: &mut Tx<'_>, change: impl FnOnce(&mut pb::RegistryMetaRow)) -> Result<Reply, Stop> {
+    let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
+    change(&mut meta);
+    tx.put(schema::META, meta.encode_to_vec())?;
+    Ok(Reply::Registered(pb::Registered::default()))
+}

@@ -1,0 +1,128 @@
+//! Findings about a cluster in [doubt](eggs_proto::doubt). Each says what was seen, and has the command that ends it.
+
+use std::collections::BTreeMap;
+
+use eggs_proto::clock::SETTLING;
+use eggs_proto::doubt::{self, Doubt, leap_text};
+use eggs_proto::text::{period, utc_minute};
+use eggs_proto::{BlockServiceId, Time, pb};
+
+use super::{Finding, Severity};
+use crate::doubts::is_plausible;
+use crate::{Kind, away};
+
+const WAITS: &str = "nothing expires, or is collected, purged or exported";
+const AGES: &str = "Existing files then count as that much older for retention and expiry";
+
+pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
+    let doubts = doubt::all(map);
+    let mut found = Vec::from_iter(doubts.iter().filter_map(|&doubt| of(map, doubt)));
+    if !doubts.iter().any(|doubt| matches!(doubt, Doubt::Leap(_))) {
+        found.extend(single_leaps(map));
+    }
+    found
+}
+
+/// It replaces most other findings of a read-only restore, which has no janitor and can write to no disk.
+pub(super) fn read_only(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let settings = map.backup_settings.as_ref().filter(|settings| settings.is_read_only)?;
+    let text = format!(
+        "this is a read-only restore of the backup of {}",
+        utc_minute(Time(settings.superseded_until))
+    );
+    let advice = "when you have what you need, stop it and delete its data directory";
+    Some(Finding::new(Kind::Restored, Severity::Note, text, advice))
+}
+
+fn of(map: &pb::ClusterMapReply, doubt: Doubt) -> Option<Finding> {
+    let command = doubt.command();
+    let settling = period(SETTLING.as_secs());
+    let finding = match doubt {
+        Doubt::Leap(seconds) => {
+            let wait =
+                if is_plausible(seconds) { format!(", or wait for {settling}") } else { String::new() };
+            let advice = format!("correct the clocks. If they are right, run `{command}`{wait}. {AGES}");
+            let text = format!("{doubt}, so the cluster keeps its own time, and {WAITS}: {advice}");
+            Finding::degraded(Kind::ClockLeap, text, advice)
+        }
+        Doubt::Lead(_) => {
+            let advice = format!("check the clocks, and then run `{command}`. {AGES}");
+            let text = format!("{doubt}, so {WAITS}: {advice}");
+            Finding::degraded(Kind::ClockAhead, text, advice)
+        }
+        Doubt::NewerBackup(newer) => newer_backup(map, newer),
+        Doubt::Copy => {
+            let text = format!(
+                "{doubt}, so {WAITS}: if the original is gone or shares no disk with it, run `{command}`"
+            );
+            let advice = format!(
+                "a copy for a trial needs nothing. Before `{command}`, check the paths in `eggsctl disk ls`"
+            );
+            Finding::new(Kind::Copy, Severity::Warning, text, advice)
+        }
+        Doubt::Restored(_) => unreviewed(doubt, map.backup_settings.as_ref()?.unreviewed?),
+        Doubt::Gap(_) => {
+            let text = format!(
+                "{doubt}: in its first {settling}, no lock ends, and nothing expires or is collected"
+            );
+            Finding::new(
+                Kind::ClockSettling,
+                Severity::Note,
+                text,
+                format!("this ends by itself, or with `{command}`"),
+            )
+        }
+        Doubt::Paused => {
+            let text = format!("{doubt}: deleted files keep using space, and no file expires");
+            let advice = format!("it was paused with `eggsctl gc pause`; `{command}` resumes it");
+            Finding::new(Kind::CollectionPaused, Severity::Note, text, advice)
+        }
+        Doubt::Unknown => return None,
+    };
+    Some(finding.with_title(doubt.to_string()).with_command(command))
+}
+
+/// People who have chosen an older backup know of the newer one, so their cluster stays healthy.
+fn newer_backup(map: &pb::ClusterMapReply, newer: pb::NewerBackup) -> Finding {
+    let doubt = Doubt::NewerBackup(newer);
+    let command = doubt.command();
+    let place = match map.block_services.iter().find(|disk| disk.id == newer.block_service) {
+        Some(disk) => format!("{} of {}", disk.path, away::host(disk)),
+        None => format!("disk {}", BlockServiceId(newer.block_service)),
+    };
+    let advice = format!(
+        "to get them back, stop all hosts and run `eggsctl restore`; to give them up, run `{command}`"
+    );
+    let text = format!("{doubt} (on {place}), so {WAITS}: {advice}");
+    let unexpected = map.backup_settings.as_ref().and_then(pb::BackupSettings::unexpected_newer);
+    Finding::degraded(Kind::NewerBackup, text, advice).degrading_only_if(unexpected.is_some())
+}
+
+fn unreviewed(doubt: Doubt, restore: pb::UnreviewedRestore) -> Finding {
+    let command = doubt.command();
+    let text = format!("{doubt}: until `{command}`, {WAITS}, and no missing disk is given up");
+    let mut advice = "bring back all disks that still exist, and check the files. Users, logins, keys, grants and share links that were \
+                      revoked after the backup are back: see `eggsctl user ls` and `eggsctl share ls`"
+        .to_owned();
+    if !restore.has_old_secret {
+        advice.push_str(
+            ". The cluster has a new secret: `eggsctl user renew NAME` prints a new login, and access keys must be added again",
+        );
+    }
+    advice.push_str(&format!(". Then run `{command}`"));
+    Finding::new(Kind::Restored, Severity::Warning, text, advice)
+}
+
+/// The other hosts vouch for the cluster's time, so nothing waits.
+fn single_leaps(map: &pb::ClusterMapReply) -> impl Iterator<Item = Finding> {
+    let leapt = map.stores.iter().filter(|store| store.alive && store.clock_leap_seconds != 0);
+    let by_host = BTreeMap::from_iter(leapt.map(|store| (&store.host, store.clock_leap_seconds)));
+    by_host.into_iter().map(|(host, seconds)| {
+        let text = format!(
+            "the clock of host {host} has jumped {}: it goes by the time of the others",
+            leap_text(seconds)
+        );
+        Finding::degraded(Kind::ClockLeap, text, "synchronize it, with chrony or systemd-timesyncd")
+            .on_hosts([host])
+    })
+}
