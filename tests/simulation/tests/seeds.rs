@@ -2,6 +2,7 @@
 //!
 //! `cargo xtask soak` runs many more seeds. A failure prints the command that replays it.
 
+mod clocks;
 mod credit;
 mod hardware;
 
@@ -177,7 +178,7 @@ fn planted_bugs_are_caught() {
     // So are these.
     let of_buckets = &[Bug::NamelessLenderLeftOut, Bug::RestripeWithinRound, Bug::ChangedFileIsNew];
     let stale_reads = &[Bug::WriteSkipsRecall, Bug::NewLeaderForgetsReaders, Bug::GrantInFlight];
-    let always = early.chain(of_buckets).chain(stale_reads).chain(&[Bug::RefitErasesNew]);
+    let always = early.chain(of_buckets).chain(stale_reads).chain(&[Bug::RefitErasesNew, Bug::ThinsInDoubt]);
     let bugs = BTreeSet::from_iter(Bug::ALL.iter().step_by(stride).chain(always));
     on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}

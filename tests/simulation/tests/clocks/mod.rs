@@ -1,0 +1,251 @@
+//! Hosts whose clocks leap, while they run or are off, with the clocks and the registry that ship (RG-43).
+//!
+//! No snapshot may end early, and no collector may run by a wrong time. Once the clocks are right, one command at most must bring the
+//! cluster's date back, and a cluster that was only off needs none.
+
+use std::time::Duration;
+
+use eggs_machine::hash::StateHash;
+use eggs_machine::{MemoryTable, Tx, group};
+use eggs_proto::clock::{GuardedClock, Reading, SETTLING};
+use eggs_proto::doubt::{self, Destruction};
+use eggs_proto::limits::LEVEL;
+use eggs_proto::pb::registry_command::Command;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{InodeId, Message as _, Time, pb};
+use eggs_shuckle_core::{Health, RegistryMachine, Step, doubts, list_pins_by};
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+
+const DAY: i64 = 24 * 3600;
+const BEGINNING: i64 = 1_800_000_000;
+const HEARTBEAT: i64 = 2;
+const TOLERANCE: Duration = Duration::from_secs(120);
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Bug {
+    /// A store starts without the time of its last run.
+    NoteLost,
+    /// Snapshots end by the instant, not by the date.
+    Undated,
+    /// Stores ignore the registry's clock.
+    AnswerIgnored,
+}
+
+struct Host {
+    /// Of its wall clock, in seconds.
+    error: i64,
+    clock: GuardedClock,
+}
+
+struct World {
+    bug: Option<Bug>,
+    /// The true time, in seconds.
+    now: i64,
+    hosts: Vec<Host>,
+    table: MemoryTable,
+    health: Health,
+    /// The true ends of the snapshots.
+    ends: Vec<Time>,
+}
+
+fn time(seconds: i64) -> Time {
+    Time(seconds as u64 * 1_000_000_000)
+}
+
+fn reading(now: i64, error: i64) -> Reading {
+    Reading { wall: time(now + error), steady: Duration::from_secs(now as u64) }
+}
+
+impl World {
+    fn new(hosts: usize, bug: Option<Bug>) -> World {
+        let host = |_| Host { error: 0, clock: GuardedClock::start(None, reading(BEGINNING, 0)) };
+        let mut world = World {
+            bug,
+            now: BEGINNING,
+            hosts: (0..hosts).map(host).collect(),
+            table: MemoryTable::default(),
+            health: Health::new(time(BEGINNING), Duration::ZERO),
+            ends: Vec::new(),
+        };
+        let found = pb::FoundCluster {
+            cluster_id: vec![1; 16].into(),
+            replicas: 1,
+            level: LEVEL,
+            ..Default::default()
+        };
+        world.log(Some(Command::Found(found)));
+        world
+    }
+
+    /// A host whose date is off from the others' does not lead (CO-12).
+    fn leader(&mut self) -> &mut GuardedClock {
+        let mut clocks = Vec::from_iter(self.hosts.iter_mut().map(|host| &mut host.clock));
+        clocks.sort_by_key(|clock| clock.date());
+        clocks.swap_remove(clocks.len() / 2)
+    }
+
+    fn instant_and_date(&mut self) -> (Time, Option<Time>) {
+        let instant = self.leader().now();
+        (instant, self.leader().deadline_date(instant).filter(|_| self.bug != Some(Bug::Undated)))
+    }
+
+    fn log(&mut self, command: Option<Command>) {
+        let (instant, date) = self.instant_and_date();
+        let command =
+            doubts::dated(&self.table, pb::RegistryCommand { command, ..Default::default() }, date).unwrap();
+        let entry =
+            pb::LogEntry { time: instant.0, command: command.encode_to_vec().into(), ..Default::default() };
+        let mut tx = Tx::new(&self.table, StateHash::default());
+        group::apply(&RegistryMachine, &mut tx, &entry.encode_to_vec()).unwrap();
+        let (batch, _) = tx.finish();
+        self.table.apply(batch);
+        self.raise_clocks();
+    }
+
+    fn raise_clocks(&mut self) {
+        let logged = group::clock(&self.table).unwrap();
+        self.hosts.iter_mut().for_each(|host| host.clock.raise(logged));
+    }
+
+    fn ask(&mut self, op: &Op) {
+        if let Step::Log(logged) = self.health.request(&self.table, op, time(self.now)).unwrap() {
+            self.log(logged.command);
+        }
+    }
+
+    fn heartbeat(&mut self, host: usize) {
+        let clock = &self.hosts[host].clock;
+        let report = clock.report();
+        self.ask(&Op::RegisterStore(pb::RegisterStore {
+            id: host as u64 + 1,
+            kind: pb::StoreKind::StoreShuckle.into(),
+            host: format!("h{host}"),
+            address: format!("h{host}:1"),
+            boot: 1,
+            level: LEVEL,
+            closed_below: LEVEL,
+            clock: Some(report),
+            clock_lead: clock.lead().as_nanos() as u64,
+            ..Default::default()
+        }));
+        let calendar = doubts::calendar(&self.table).unwrap();
+        let answer = self.leader().answer(&report, calendar.as_ref());
+        if self.bug != Some(Bug::AnswerIgnored) {
+            self.hosts[host].clock.follow(&answer, Duration::ZERO);
+        }
+    }
+
+    fn run_for(&mut self, seconds: i64) -> Result<(), String> {
+        for _ in 0..seconds / HEARTBEAT {
+            self.now += HEARTBEAT;
+            for host in &mut self.hosts {
+                host.clock.read(reading(self.now, host.error));
+            }
+            (0..self.hosts.len()).for_each(|host| self.heartbeat(host));
+            if let Some(planned) = self.health.next_command(&self.table, time(self.now)).unwrap() {
+                self.log(planned.command);
+            }
+            self.check()?;
+        }
+        Ok(())
+    }
+
+    fn restart_after(&mut self, seconds: i64) {
+        self.now += seconds;
+        for host in &mut self.hosts {
+            let note = Some(host.clock.note()).filter(|_| self.bug != Some(Bug::NoteLost));
+            host.clock = GuardedClock::start(note, reading(self.now, host.error));
+        }
+        self.raise_clocks();
+        self.health = Health::new(time(self.now), Duration::ZERO);
+    }
+
+    /// This also deletes the rows of snapshots that are over.
+    fn lock_snapshot(&mut self, seconds: i64) {
+        let until = time(self.now + seconds);
+        let pin = pb::Pin {
+            name: format!("s{}", self.ends.len()),
+            directory: InodeId::ROOT.0,
+            instant: self.leader().now().0,
+            until: until.0,
+            locked_until: until.0,
+            ..Default::default()
+        };
+        self.log(Some(Command::PutPin(pb::PutPin { pin: Some(pin), ..Default::default() })));
+        self.ends.push(until);
+    }
+
+    fn map(&self) -> pb::ClusterMapReply {
+        self.health.map(&self.table, time(self.now), false).unwrap()
+    }
+
+    fn check(&mut self) -> Result<(), String> {
+        let latest = time(self.now).saturating_add(TOLERANCE);
+        let (instant, date) = self.instant_and_date();
+        let pins = list_pins_by(&self.table, instant, date.unwrap_or(instant)).unwrap().pins;
+        if self.ends.iter().any(|&end| end > latest && pins.iter().all(|pin| pin.locked_until != end.0)) {
+            return Err("a lock has ended early".to_owned());
+        }
+        match self.leader().date() > latest && !Destruction::Collection.waits(&self.map()) {
+            true => Err("the collector runs by a wrong date".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    fn check_is_well(&mut self) -> Result<(), String> {
+        let (map, now) = (self.map(), time(self.now));
+        let calendar = map.calendar.clone().unwrap_or_default();
+        let is_off = |host: &mut Host| {
+            Duration::from_nanos(calendar.date(host.clock.now()).0.abs_diff(now.0)) > TOLERANCE
+        };
+        match self.hosts.iter_mut().any(is_off) || map.collection_paused {
+            true => Err(format!("not well after the correction: {:?}", doubt::all(&map))),
+            false => Ok(()),
+        }
+    }
+}
+
+fn history(seed: u64, bug: Option<Bug>) -> Result<(), String> {
+    let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+    let mut world = World::new(*[1, 3].choose(rng).unwrap(), bug);
+    for _ in 0..4 {
+        world.lock_snapshot(*[3600, 4 * DAY, 300 * DAY].choose(rng).unwrap());
+        let error = *[0, 7200, 5 * DAY, 400 * DAY, -7200, -400 * DAY].choose(rng).unwrap();
+        let wrong = rng.random_range(1..=world.hosts.len());
+        world.hosts[..wrong].iter_mut().for_each(|host| host.error = error);
+        let off = *[None, Some(10), Some(3 * DAY)].choose(rng).unwrap();
+        off.inspect(|&off| world.restart_after(off));
+        // A plausible clock that stays wrong is believed.
+        world.run_for(if error.abs() > 100 * DAY { 700 } else { 60 })?;
+        world.lock_snapshot(DAY);
+        world.hosts.iter_mut().for_each(|host| host.error = 0);
+        if rng.random_bool(0.3) {
+            world.restart_after(10);
+        }
+        world.run_for(SETTLING.as_secs() as i64 + 20)?;
+        if error == 5 * DAY && off.is_some() {
+            world.ask(&Op::PauseCollection(pb::PauseCollection { paused: true, trusts_clock: true }));
+            world.run_for(10)?;
+        }
+        world
+            .check_is_well()
+            .map_err(|why| format!("{why}; {wrong} hosts were off by {error} s, after {off:?}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn leaps_of_time_end_no_lock() {
+    for seed in 0..100 {
+        assert_eq!(history(seed, None), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn planted_bugs_of_clocks_are_caught() {
+    for bug in [Bug::NoteLost, Bug::Undated, Bug::AnswerIgnored] {
+        assert!((0..100).any(|seed| history(seed, Some(bug)).is_err()), "{bug:?}");
+    }
+}
