@@ -14,6 +14,7 @@ mod held_tree;
 mod late_queue;
 mod limits;
 mod links;
+mod mishaps;
 mod placeholders;
 mod publish;
 mod quotas;

@@ -9,6 +9,7 @@ mod export;
 mod holds;
 mod janitors;
 mod large;
+mod mishaps;
 mod needs;
 mod others;
 mod peers;

@@ -134,7 +134,7 @@ fn fill_and_purge(is_shared: bool) {
     let folder = scratch();
     tree(folder.path());
     let (at, room) =
-        (folder.path().join("disk"), sized("EGGS_TEST_ROOM_MIB", if is_shared { 800 } else { 280 }) << 20);
+        (folder.path().join("disk"), sized("EGGS_TEST_ROOM_MIB", if is_shared { 400 } else { 280 }) << 20);
     let disk = SlowDisk::mount(&at, sized("EGGS_TEST_MIB", 1024) << 20);
     disk.fill("stays", room);
     let (data, room) = (at.join("data"), disk.free());
@@ -144,8 +144,8 @@ fn fill_and_purge(is_shared: bool) {
         Up::start(&data)
     };
     let ctl = |up: &Up| up.ctl().in_folder(folder.path());
-    // State, snapshots and three backups each take about the bytes of a tree. A purge frees no backups, and after a quick fill the state is
-    // not written yet. So one copy of the trees must be more than the 72 MiB that a store wants free.
+    // State, snapshots and three backups each take about the bytes of a tree. One copy of the trees is less than the 72 MiB that a store wants
+    // free, so the backups must make room, too.
     let most = if is_shared { room / 2 / (4 * FILES * FILE_BYTES as u64) } else { u64::MAX };
     let (mut fitted, mut random) = (Vec::new(), ChaCha8Rng::seed_from_u64(seed()));
     for round in 0..rounds(2) {

@@ -204,10 +204,7 @@ fn a_gateway_acts_as_the_user_of_a_key() {
     ctl.ok("mkdir /x /y");
     let profile = ctl.run(["s3", "key", "add", "first"]).code(0);
     assert!(profile.text().starts_with("[profile first]\naws_access_key_id = EG"), "{profile:?}");
-    assert!(
-        profile.stderr.contains("role writer") && profile.stderr.contains("kept for 30days"),
-        "{profile:?}"
-    );
+    assert!(profile.stderr.contains("role writer") && profile.stderr.contains("kept for 30d"), "{profile:?}");
     let further = ctl.run(["s3", "key", "add", "first"]).code(0);
     assert!(further.text().starts_with("[profile first-EG"), "{further:?}");
     assert!(further.stderr.contains("AWS_PROFILE=first-EG"), "{further:?}");

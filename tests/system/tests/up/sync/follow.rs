@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use eggs_tests::{
-    Ctl, Process, TOO_LONG, Up, bytes, scratch, until, until_hard_links_are_allowed, write_private,
+    Ctl, Process, TOO_LONG, Up, bytes, default_disks, flip_block, scratch, stored_blocks, until,
+    until_hard_links_are_allowed, write_private,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -226,4 +227,26 @@ fn the_copy_survives_the_loss_of_its_source_and_takes_its_place() {
     restored.follow_once(&back, "--yes");
     assert_eq!(restored.tree(""), second.tree(""));
     assert_eq!(restored.tree(&format!("--at {}", restored.snapshots("before-follow-")[0])), older);
+}
+
+#[test]
+fn snapshots_go_on_past_an_unreadable_file_and_status_tells_of_the_follower() {
+    let folder = scratch();
+    let [first, second] = ["first", "second"].map(|name| Site::start(folder.path(), name));
+    let status_says =
+        |words| until(words, TOO_LONG, || second.ctl.run(["status"]).text().contains(words).then_some(()));
+    let login = first.login("site", "reader");
+    first.change(&["mkdir /data", "touch /data/early"]);
+    second.follow_once(&login, "");
+    status_says("/data (its follower does not run)");
+
+    first.put("/data/unreadable", LARGE);
+    let blocks = default_disks(first.up.data()).into_iter().flat_map(|disk| stored_blocks(&disk));
+    blocks.for_each(|block| flip_block(&block));
+    first.put("/data/later", LARGE);
+    let follower = second.follow(&login, "--every 1s");
+    wait_for(&follower, "lacks the files that were just named");
+    let newest = second.snapshots("follow-").into_iter().max().unwrap();
+    assert!(second.tree(&format!("--at {newest}")).contains_key("/data/later"));
+    status_says("some files cannot be copied");
 }
