@@ -468,6 +468,24 @@ tests:
               summary: "Since the restore nothing is collected and no lost disk is repaired: `eggsctl gc run` resumes both"
   - interval: 1m
     input_series:
+      - { series: 'eggs_shuckle_findings{finding="newer_backup"}', values: 0x9 1x29 }
+      - { series: 'eggs_shuckle_findings{finding="clock_settling"}', values: 1x39 }
+      - { series: 'eggs_shuckle_findings{finding="follower_stopped"}', values: 0x9 1x29 }
+    alert_rule_test:
+      - { alertname: EggsInDoubt, eval_time: 24m }
+      - alertname: EggsInDoubt
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "The cluster doubts a clock or its metadata: `eggsctl status` says how to go on" }
+      - { alertname: EggsFollowerStopped, eval_time: 24m }
+      - alertname: EggsFollowerStopped
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "A copy of another cluster is not kept current: `eggsctl status` says why" }
+  - interval: 1m
+    input_series:
       - { series: 'eggs_cache_registered{instance="a"}', values: 1x9 0x9 }
     alert_rule_test:
       - { alertname: EggsCacheNotRegistered, eval_time: 14m }

@@ -154,6 +154,16 @@ spec:
           for: 1h
           labels: { severity: warning }
           annotations: { summary: "Since the restore nothing is collected and no lost disk is repaired: `eggsctl gc run` resumes both" }
+        - alert: EggsInDoubt
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding=~"clock_leap|clock_ahead|copy|newer_backup"}) > 0
+          for: 15m
+          labels: { severity: warning }
+          annotations: { summary: "The cluster doubts a clock or its metadata: `eggsctl status` says how to go on" }
+        - alert: EggsFollowerStopped
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="follower_stopped"}) > 0
+          for: 15m
+          labels: { severity: warning }
+          annotations: { summary: "A copy of another cluster is not kept current: `eggsctl status` says why" }
         - alert: EggsCollectionPaused
           expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="collection_paused"}) > 0
           for: 24h
