@@ -27,6 +27,9 @@ mod compat;
 // changes with the janitor.
 #[doc(hidden)]
 pub mod upkeep;
+// The same for gateways and servers.
+#[doc(hidden)]
+pub mod internal;
 
 use std::sync::Arc;
 use std::time::Instant;

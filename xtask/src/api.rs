@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
+use self::listing::Listed;
 use crate::programs::{FIRST, binary};
 use crate::steps::{cargo, root, run};
 
@@ -43,7 +44,7 @@ const FORMAT: u64 = 57;
 /// Writes today's listing, and fails if it breaks a promise.
 pub fn write() -> Result<()> {
     let today = today()?;
-    fs::write(root().join(LISTING), &today).context(LISTING)?;
+    fs::write(root().join(LISTING), &today.text).context(LISTING)?;
     keeps_promises(&today)
 }
 
@@ -51,11 +52,11 @@ pub fn check() -> Result<()> {
     let today = today()?;
     keeps_promises(&today)?;
     let written = fs::read_to_string(root().join(LISTING)).context(LISTING)?;
-    ensure!(written == today, "{LISTING} is out of date: run cargo xtask api");
+    ensure!(written == today.text, "{LISTING} is out of date: run cargo xtask api");
     Ok(())
 }
 
-fn today() -> Result<String> {
+fn today() -> Result<Listed> {
     let mut doc = cargo(&["doc", "--quiet", "--locked", "--no-deps", "--lib"]);
     // With `FIRST`, dependencies have the features that they have in the whole workspace, so what clippy has checked is used again.
     doc.args(FIRST.iter().chain(&OFFERED).chain(&EXPOSED).flat_map(|package| ["--package", package]));
@@ -74,14 +75,16 @@ fn read(path: &Path) -> Result<Value> {
     Ok(json)
 }
 
-fn keeps_promises(today: &str) -> Result<()> {
+fn keeps_promises(today: &Listed) -> Result<()> {
     let folders = fs::read_dir(root().join(RELEASES)).context(RELEASES)?;
     let files = folders.flatten().map(|folder| folder.path().join("api.txt"));
     let files: BTreeSet<PathBuf> = files.filter(|file| file.exists()).collect();
     ensure!(!files.is_empty(), "no release in {RELEASES} has an api.txt");
+    let mut new_hidden = today.hidden.clone();
     for file in files {
         let promised = fs::read_to_string(&file)?;
-        let broken = broken(&promised, today);
+        new_hidden.retain(|path| !promised.contains(&format!("{path}: ")));
+        let broken = broken(&promised, &today.text);
         if !broken.is_empty() {
             bail!(
                 "programs rely on these lines of {}, which hold no more:\n{}",
@@ -90,6 +93,10 @@ fn keeps_promises(today: &str) -> Result<()> {
             );
         }
     }
+    ensure!(
+        new_hidden.is_empty(),
+        "a release would promise these hidden items: show them, or move them to a module `internal`: {new_hidden:?}"
+    );
     Ok(())
 }
 
@@ -128,7 +135,7 @@ mod tests {
         rustdoc.args(RUSTDOC_FLAGS.split(' ')).args(["--edition=2024", "library.rs"]).current_dir(&folder);
         run(rustdoc).unwrap();
         let json = read(&folder.path().join("doc/library.json")).unwrap();
-        listing::of(&[json], &[]).unwrap()
+        listing::of(&[json], &[]).unwrap().text
     }
 
     #[test]

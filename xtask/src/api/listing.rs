@@ -10,9 +10,10 @@ use serde_json::Value;
 
 use super::signature::{Signatures, list, tagged, text};
 
-/// What is left out. The first is for the janitor only, and the last two are for the dashboard. The messages in the second may get more
+/// What is left out. The first two are for our own programs, and the last two for the dashboard. The messages in the third may get more
 /// fields and variants, and `proto/tests/promised.rs` checks the rest.
-const LEFT_OUT: [&str; 4] = [
+const LEFT_OUT: [&str; 5] = [
+    "eggs_client::internal::",
     "eggs_client::upkeep::",
     "eggs_proto::pb::",
     "eggs_client::Client::trust",
@@ -51,11 +52,23 @@ struct Listing<'a> {
     /// Where the types of our crates are defined that the lines name.
     exposed: Vec<String>,
     lines: BTreeSet<String>,
+    hidden: BTreeSet<String>,
 }
 
-pub fn of(offered: &[Value], exposed: &[Value]) -> Result<String> {
+pub struct Listed {
+    pub text: String,
+    /// The paths of the listed items that are `#[doc(hidden)]`.
+    pub hidden: BTreeSet<String>,
+}
+
+pub fn of(offered: &[Value], exposed: &[Value]) -> Result<Listed> {
     let crates = offered.iter().chain(exposed);
-    let mut listing = Listing { defined: BTreeMap::new(), exposed: Vec::new(), lines: BTreeSet::new() };
+    let mut listing = Listing {
+        defined: BTreeMap::new(),
+        exposed: Vec::new(),
+        lines: BTreeSet::new(),
+        hidden: BTreeSet::new(),
+    };
     for krate in crates.clone() {
         let items = krate["index"].as_object().context("no index")?.values();
         let defined = items.filter_map(|json| Some((definition(krate, &json["id"])?, Item { krate, json })));
@@ -80,7 +93,8 @@ pub fn of(offered: &[Value], exposed: &[Value]) -> Result<String> {
         let unnamed = format!("{krate}::?::{}", item.name());
         listing.describe(paths.min_by_key(|path| path.len()).unwrap_or(&unnamed), item);
     }
-    Ok(listing.lines.iter().map(|line| format!("{line}\n")).collect())
+    let text = listing.lines.iter().map(|line| format!("{line}\n")).collect();
+    Ok(Listed { text, hidden: listing.hidden })
 }
 
 /// The path at which an item is defined. It is the same in the JSON of every crate, and ids are not.
@@ -125,8 +139,11 @@ impl<'a> Listing<'a> {
     }
 
     fn describe(&mut self, path: &str, item: Item<'a>) {
-        if LEFT_OUT.iter().any(|module| path.starts_with(module)) {
+        if LEFT_OUT.iter().any(|&left| path == left || left.ends_with("::") && path.starts_with(left)) {
             return;
+        }
+        if item.json["attrs"].to_string().contains("doc(hidden)") {
+            self.hidden.insert(path.to_owned());
         }
         let (kind, inner) = tagged(&item.json["inner"]);
         let mut signatures = Signatures::new(item.krate);
