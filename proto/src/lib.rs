@@ -28,6 +28,8 @@ pub mod ids;
 pub mod lease;
 pub mod level;
 pub mod limits;
+#[doc(hidden)]
+pub mod lineage;
 pub mod locked;
 mod log_requests;
 pub mod mac;

@@ -8,10 +8,7 @@
 
 mod usual;
 
-use std::collections::BTreeSet;
-
 pub use self::usual::{complete, fitting, hold_parity, longest_span, of_root, root_spills};
-use crate::InodeId;
 use crate::limits::{
     BLOCK_BYTES_MAX, CELL_BYTES_MAX, CELL_BYTES_MIN, CLASS_CLOUD, CLASS_EMPTY, CLASS_FLASH, CLASS_HDD,
     CLASS_INLINE, DATA_BLOCKS_MAX, INLINE_BYTES_MAX, PARITY_BLOCKS_MAX, SPAN_BYTES_MAX,
@@ -108,36 +105,6 @@ pub fn set_share(own: &mut Policies, share: Option<bool>) {
     }
 }
 
-/// Gathers the policies that hold in a directory: its own, and those of the directories above it.
-#[derive(Debug, Clone)]
-pub struct Inherited {
-    /// What was gathered so far, without the defaults.
-    pub policies: Policies,
-    next: InodeId,
-    passed: BTreeSet<InodeId>,
-}
-
-impl Inherited {
-    pub fn by(directory: InodeId) -> Inherited {
-        Inherited { policies: Policies::default(), next: directory, passed: BTreeSet::new() }
-    }
-
-    /// The directory that [`Inherited::add`] needs next. `None`: all are gathered.
-    pub fn missing(&self) -> Option<InodeId> {
-        // The root is its own parent, and a removed directory has none. Others come by again if directories above them are moved
-        // meanwhile.
-        let is_above = !self.next.is_null() && !self.passed.contains(&self.next);
-        is_above.then_some(self.next)
-    }
-
-    /// Adds the directory that was missing: the policies that are set on it, and its parent.
-    pub fn add(&mut self, own: &Policies, parent: InodeId) {
-        self.policies = inherit(std::mem::take(&mut self.policies), own);
-        self.passed.insert(self.next);
-        self.next = parent;
-    }
-}
-
 /// What longer files are cut into is at least this long: a span costs a row of metadata, whatever it holds.
 const LAST_SPAN_BYTES_MIN: u32 = CELL_BYTES_MIN;
 
@@ -215,7 +182,7 @@ fn ascending(what: &str, sizes: impl Iterator<Item = u32>) -> Result<(), String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{InodeType, ShardId};
+    use crate::{InodeId, InodeType, ShardId};
 
     #[test]
     fn the_defaults_are_valid_and_complete() {
@@ -238,10 +205,10 @@ mod tests {
         let cells = |cell_size| Policies { stripe: Some(StripePolicy { cell_size }), ..Policies::default() };
         let [top, below] = [1, 2].map(|n| InodeId::new(InodeType::Directory, ShardId(3), n));
         let gather = |tree: &[(InodeId, Policies, InodeId)]| {
-            let mut inherited = Inherited::by(below);
+            let mut inherited = crate::lineage::Lineage::of(below);
             for (directory, own, parent) in tree {
                 assert_eq!(inherited.missing(), Some(*directory));
-                inherited.add(own, *parent);
+                inherited.add_with(own, *parent);
             }
             assert_eq!(inherited.missing(), None);
             inherited.policies

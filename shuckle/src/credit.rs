@@ -6,7 +6,7 @@ use std::time::Duration;
 use eggs_client::ClientError;
 use eggs_consensus::Views;
 use eggs_machine::Table;
-use eggs_proto::limits::DEPTH_MAX;
+use eggs_proto::lineage::Lineage;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, SessionId, Time, pb};
 use eggs_shuckle_core::credit::{Keeper, first_quota};
@@ -84,19 +84,18 @@ impl Registry {
 
     async fn quotas_above(&self, directory: InodeId, since: Time) -> Result<pb::QuotasAbove, pb::Error> {
         let mut quotas = Vec::new();
-        let mut here = directory;
-        // Directories that were read at different times can form a loop, and moves can make a tree deeper than any path.
-        for _ in 0..8 * DEPTH_MAX {
+        let mut lineage = Lineage::of(directory);
+        while let Some(here) = lineage.missing() {
             let parent = self.parent_of(here, since).await?;
             if !parent.own_quota.is_none_or(|quota| quotas.contains(&quota)) {
                 quotas.extend(parent.own_quota);
             }
             match parent.directory {
-                Some(next) => here = next,
+                Some(next) => lineage.add(next),
                 None => return Ok(pb::QuotasAbove { quotas }),
             }
         }
-        Err(RegistryError::Busy.with("a directory is too deep, or is being moved"))
+        Err(RegistryError::Busy.with("a directory is being moved"))
     }
 
     async fn parent_of(&self, directory: InodeId, since: Time) -> Result<Parent, pb::Error> {

@@ -10,6 +10,7 @@ use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, ClientError, ClusterSecret};
 use eggs_daemon::Secret;
 use eggs_proto::limits::{DEPTH_MAX, SNAPSHOTS_MAX, WAY_MAX};
+use eggs_proto::lineage::Lineage;
 use eggs_proto::{InodeId, RegistryError, ServiceError, pb};
 use eggs_trees::DirectoryPaths;
 use futures_util::{StreamExt as _, stream};
@@ -119,19 +120,16 @@ impl Directories {
     }
 
     /// Refuses a directory that is not under the policy `object-lock`. A removed one has the policies of its last place.
-    pub async fn check_object_lock(&self, mut directory: InodeId) -> Result<(), pb::Error> {
+    pub async fn check_object_lock(&self, directory: InodeId) -> Result<(), pb::Error> {
         let upkeep = Upkeep::new(self.client().await?);
-        for _ in 0..=DEPTH_MAX {
-            let place = upkeep.places(&[directory]).await.map_err(|error| failed(&error))?.pop();
-            let pb::DirectoryPlaces { owner, was_in, retention, .. } = place.unwrap_or_default();
-            if retention.and_then(|own| own.kept?.object_lock_ns).is_some() {
+        let mut lineage = Lineage::of(directory);
+        while let Some(here) = lineage.missing() {
+            let place =
+                upkeep.places(&[here]).await.map_err(|error| failed(&error))?.pop().unwrap_or_default();
+            lineage.add(place.last_parent());
+            if place.retention.and_then(|own| own.kept?.object_lock_ns).is_some() {
                 return Ok(());
             }
-            let parent = if owner == 0 { was_in.last().map_or(0, |was| was.directory) } else { owner };
-            if directory == InodeId::ROOT || parent == 0 {
-                break;
-            }
-            directory = InodeId(parent);
         }
         let message = "files can be locked only under the policy object-lock: `eggsctl policy set DIRECTORY object-lock=on`";
         Err(pb::Error { message: message.to_owned(), ..RegistryError::Malformed.bare() })

@@ -151,45 +151,6 @@ impl Client {
         self.directory_with(walked.inode, walked.policies, text)
     }
 
-    /// The policies of the directory with this inode, gathered from its parents.
-    pub(crate) fn gather_policies(&self, inode: InodeId) -> BoxFuture<'_, Result<Policies>> {
-        Box::pin(async move {
-            let mut inherited = policy::Inherited::by(inode);
-            while let Some(here) = inherited.missing() {
-                let metadata = match self.stat_inode(here).await {
-                    // An anchor outlives the directory from which it inherits.
-                    Err(error) if error.is_not_found() && inode.is_anchor() && here != inode => {
-                        inherited.add(&Policies::default(), InodeId::ROOT);
-                        continue;
-                    }
-                    found => found?,
-                };
-                let Some(parent) = metadata.parent.filter(|_| here.is_directory()) else {
-                    let what = format_args!("inode {here}");
-                    return Err(ClientError::of(ShardError::NotDirectory, what));
-                };
-                inherited.add(&metadata.policies.unwrap_or_default(), parent);
-            }
-            Ok(inherited.policies)
-        })
-    }
-
-    /// The policies that apply to the dead entries of a directory. One that was removed inherits from its last parent.
-    pub(crate) fn policies_of_history(&self, directory: InodeId) -> BoxFuture<'_, Result<Policies>> {
-        Box::pin(async move {
-            let mut inherited = policy::Inherited::by(directory);
-            while let Some(here) = inherited.missing() {
-                let metadata = self.stat_inode(here).await?;
-                let parent = match metadata.parent.filter(|parent| !parent.is_null()) {
-                    Some(parent) => parent,
-                    None => self.last_parent(here).await?,
-                };
-                inherited.add(&metadata.policies.unwrap_or_default(), parent);
-            }
-            Ok(inherited.policies)
-        })
-    }
-
     /// The directory a path's last name is in, and that name.
     pub(crate) fn parent_of<'a>(&'a self, path: &'a [u8]) -> BoxFuture<'a, Result<(Directory, Bytes)>> {
         Box::pin(async move {

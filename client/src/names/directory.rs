@@ -45,7 +45,7 @@ impl Client {
         self.directory_with(directory, Policies::default(), path)
     }
 
-    /// As [`Client::names_in`], with the policies that hold there, as [`policy::Inherited`] gathers them. So files can be written in it.
+    /// As [`Client::names_in`], with the policies that hold there. So files can be written in it.
     pub fn directory_with(
         &self,
         directory: InodeId,

@@ -8,6 +8,7 @@ pub(crate) mod directory;
 pub(crate) mod file_time;
 pub(crate) mod find_many;
 mod inherit;
+mod lineage;
 pub(crate) mod listing;
 pub(crate) mod locked;
 pub(crate) mod locked_keys;

@@ -11,10 +11,8 @@ use super::handover::{DroppedPolicy, Handover, Pair, leads_to};
 use super::policies::Policy;
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::internal::Internal;
 use crate::types::Policies;
-
-/// The most directories above a tree that are looked at.
-const LEVELS_MAX: usize = 4096;
 
 impl Handover {
     /// Refuses a request whose names are not the user's to change, or do not lead to two separate trees. Nothing else of it can be believed
@@ -40,7 +38,9 @@ impl Handover {
                 if !leads_to(client, top.parent, &top.name, top.inode).await? {
                     return refused(ShardError::Changed);
                 }
-                if may_be_below(client, InodeId(top.inode), InodeId(other.inode)).await? {
+                let other = InodeId(other.inode);
+                if Internal(client).lineage(InodeId(top.inode), other).await?.is_within(other) != Some(false)
+                {
                     return Err(ClientError::refused(Refusal::Loop, "one directory is in the other", &what));
                 }
                 lists.push(areas);
@@ -171,15 +171,4 @@ impl Handover {
         }
         Ok(until)
     }
-}
-
-/// Whether `directory` is `top`, or below it, or too deep to tell.
-async fn may_be_below(client: &Client, mut directory: InodeId, top: InodeId) -> Result<bool> {
-    for _ in 0..LEVELS_MAX {
-        if directory == top || directory == InodeId::ROOT || directory.is_null() {
-            return Ok(directory == top);
-        }
-        directory = InodeId(client.wire_attributes(directory).await?.parent.unwrap_or_default());
-    }
-    Ok(true)
 }

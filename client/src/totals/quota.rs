@@ -2,14 +2,12 @@
 //!
 //! The quotas of a directory come with its policies, so nothing is asked where none applies.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::quota::{Admission, Amount, FRESH, Headroom, Limit};
-use eggs_proto::limits::PATH_BYTES_MAX;
+use eggs_proto::lineage::Lineage;
 use eggs_proto::pb::{Policies, Totals};
-use eggs_proto::policy::Inherited;
 use eggs_proto::text::size;
 use eggs_proto::{InodeId, pb, totals};
 use futures_util::future::BoxFuture;
@@ -18,6 +16,7 @@ use tokio::time::timeout;
 use super::usage::{Quota, Usage};
 use super::{stale, stored};
 use crate::error::{ClientError, OVER_QUOTA, Refusal, Result, if_found};
+use crate::internal::Internal;
 use crate::{Census, Client, Directory};
 
 /// A count needs every shard, and a write must not. So after this time the stored totals are used instead.
@@ -324,8 +323,8 @@ impl Client {
     /// The quotas at and above a directory to which no walk has led. In a tree that is entered from the top, this costs one request.
     pub(crate) fn quotas_above(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<InodeId>>> {
         Box::pin(async move {
-            let (mut inherited, mut known) = (Inherited::by(directory), Vec::new());
-            while let Some(here) = inherited.missing() {
+            let (mut lineage, mut known) = (Lineage::of(directory), Vec::new());
+            while let Some(here) = lineage.missing() {
                 if let Some(quotas) = self.shared.budgets.lock().above(here, self.shared.elapsed()) {
                     if here == directory {
                         return Ok(quotas);
@@ -334,9 +333,9 @@ impl Client {
                     break;
                 }
                 let Some(metadata) = if_found(self.stat_inode(here).await)? else { break };
-                inherited.add(&metadata.policies.unwrap_or_default(), metadata.parent.unwrap_or_default());
+                lineage.add_with(&metadata.policies.unwrap_or_default(), metadata.parent.unwrap_or_default());
             }
-            known.extend(quotas_of(&inherited.policies));
+            known.extend(quotas_of(&lineage.policies));
             self.shared.budgets.lock().learn_above(directory, known.clone(), self.shared.elapsed());
             Ok(known)
         })
@@ -394,39 +393,10 @@ impl Client {
 
     /// The path of a directory for people, or else its inode.
     async fn quota_path(&self, directory: InodeId) -> String {
-        let climb = async {
-            let (mut here, mut path) = (directory, String::new());
-            while here != InodeId::ROOT && path.len() < PATH_BYTES_MAX {
-                let parent = self.stat_inode(here).await.ok()?.parent?;
-                let after_inode = here.0.saturating_sub(1);
-                let op = pb::ListChildren { directory: parent.0, after_inode, directories_only: true };
-                let children = match self.shared.ask_about(parent, op).await {
-                    Err(error) if error.is_outside_grants() => {
-                        return Some(self.granted_path(here).await? + path.as_str());
-                    }
-                    reply => reply.ok()?.children,
-                };
-                let child = children.into_iter().find(|child| child.inode == here.0)?;
-                (here, path) = (parent, format!("/{}{path}", String::from_utf8_lossy(&child.name)));
-            }
-            (here == InodeId::ROOT).then(|| if path.is_empty() { "/".to_owned() } else { path })
-        };
-        timeout(COUNT_TIMEOUT, climb).await.ok().flatten().unwrap_or_else(|| format!("inode {directory}"))
-    }
-
-    /// The path of a directory that is granted to this user, or is above such a one. The user cannot list its parent, but may walk to it.
-    async fn granted_path(&self, directory: InodeId) -> Option<String> {
-        let mut paths = BTreeSet::new();
-        for grant in self.own_grants().await.ok()? {
-            let ends =
-                (1..=grant.path.len()).filter(|&end| grant.path.get(end).is_none_or(|&byte| byte == b'/'));
-            paths.extend(ends.map(|end| grant.path[..end].to_vec()));
+        match timeout(COUNT_TIMEOUT, Internal(self).path_of(directory)).await {
+            Ok(Ok(Some(path))) if path.is_empty() => "/".to_owned(),
+            Ok(Ok(Some(path))) => String::from_utf8_lossy(&path).into_owned(),
+            _ => format!("inode {directory}"),
         }
-        for path in paths {
-            if self.resolve(&path).await.is_ok_and(|found| found == directory) {
-                return Some(String::from_utf8_lossy(&path).into_owned());
-            }
-        }
-        None
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use eggs_proto::limits::PATH_BYTES_MAX;
-use eggs_proto::{InodeId, pb};
+use eggs_proto::InodeId;
+use eggs_proto::lineage::Lineage;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use crate::error::{Result, if_found};
+use crate::error::Result;
 use crate::upkeep::Upkeep;
 
 /// Names are remembered for this long, and no more of them.
@@ -57,17 +57,16 @@ impl Upkeep {
         deleted: &'a DeletedNames,
     ) -> BoxFuture<'a, Result<Vec<u8>>> {
         Box::pin(async move {
-            let mut here = directory;
-            let mut path = Vec::new();
-            while here != InodeId::ROOT && path.len() < PATH_BYTES_MAX {
+            let mut lineage = Lineage::of(directory);
+            while let Some(here) = lineage.missing_below(InodeId::ROOT) {
                 let Some((parent, name)) = self.owning_name(here, deleted).await? else { break };
-                path = [&b"/"[..], &name[..], &path[..]].concat();
-                here = parent;
+                lineage.add_named(&name, parent);
             }
-            Ok(match here == InodeId::ROOT {
+            let path = lineage.path();
+            Ok(match lineage.reaches_root() {
                 true if path.is_empty() => b"/".to_vec(),
                 true => path,
-                false => [format!("inode {here}").into_bytes(), path].concat(),
+                false => [format!("inode {}", lineage.end()).into_bytes(), path].concat(),
             })
         })
     }
@@ -77,16 +76,11 @@ impl Upkeep {
             return Ok(Some(known));
         }
         let Some(place) = self.places(&[directory]).await?.pop() else { return Ok(None) };
-        let last = place.was_in.iter().max_by_key(|was| was.until).map_or(0, |was| was.directory);
-        let parent = InodeId(if place.owner == 0 { last } else { place.owner });
+        let parent = place.last_parent();
         if parent.is_null() {
             return Ok(None);
         }
-        let after_inode = directory.0.saturating_sub(1);
-        let op = pb::ListChildren { directory: parent.0, after_inode, directories_only: true };
-        let children = if_found(self.client.shared.ask_about(parent, op).await)?.unwrap_or_default().children;
-        let owner =
-            children.into_iter().find(|child| child.inode == directory.0).map(|child| (parent, child.name));
+        let owner = self.client.child_in(parent, directory).await?.map(|child| (parent, child.name));
         if let Some(owner) = owner.as_ref().filter(|_| place.owner == 0) {
             deleted.insert(directory, owner);
         }

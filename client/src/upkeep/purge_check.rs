@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_client_core::needs::{DeadName, Destroyer, Need, Reason, Version, is_replaced};
 use eggs_proto::access::{Role, granted};
+use eggs_proto::lineage::Lineage;
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -15,8 +16,6 @@ use crate::upkeep::{Keepers, Upkeep};
 
 /// Entries whose facts are gathered at the same time.
 const CHECKED_AT_ONCE: usize = 16;
-/// The most directories between a former place and the path of a purge. A place that is deeper counts as outside.
-const DEPTH_MAX: usize = 4096;
 
 /// The commands that remove snapshots, by directory and name. Each costs a lookup, and one snapshot keeps many entries.
 type Commands = Mutex<BTreeMap<(u64, String), String>>;
@@ -233,16 +232,12 @@ impl PurgeCheck<'_> {
     }
 
     /// Whether a purge of `top` visits a living or deleted directory.
-    async fn is_within(&self, mut directory: InodeId, top: InodeId) -> Result<bool> {
-        for _ in 0..DEPTH_MAX {
-            if directory == top || directory == InodeId::ROOT || directory.is_null() {
-                break;
-            }
-            let place = self.upkeep.places(&[directory]).await?.pop().unwrap_or_default();
-            let last_parent = place.was_in.last().map_or(0, |was| was.directory);
-            directory = InodeId(if place.owner == 0 { last_parent } else { place.owner });
+    async fn is_within(&self, directory: InodeId, top: InodeId) -> Result<bool> {
+        let mut lineage = Lineage::of(directory);
+        while let Some(here) = lineage.missing_below(top) {
+            lineage.add(self.upkeep.places(&[here]).await?.pop().unwrap_or_default().last_parent());
         }
-        Ok(directory == top && !top.is_null())
+        Ok(lineage.is_within(top) == Some(true))
     }
 
     /// Whether the user may purge in a directory. The same purge may have removed it just now.

@@ -1,21 +1,17 @@
 //! Paths of directories that are known by their inodes alone.
-//!
-//! An inode does not know its name, so the directory above is searched for it, each once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use eggs_client::{AccessKey, Client, Grant, ListOptions, OtherName, Result, ShareLink};
+use eggs_client::internal::Internal;
+use eggs_client::{AccessKey, Client, Grant, OtherName, Result, ShareLink};
 use eggs_proto::InodeId;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::{unless_missing, unless_refused};
+use crate::error::unless_refused;
 
-/// The search gives up after this many names of one directory.
-const NAMES_MAX: usize = 100_000;
-const DEPTH_MAX: usize = 100;
 /// The most paths that are remembered.
 const FOUND_MAX: usize = 1000;
 /// Grants and keys must be listed while a shard is down. So the paths of one list are checked for at most this long.
@@ -122,7 +118,7 @@ impl DirectoryPaths {
             Ok(now) if now == directory => Ok(Some(stored)),
             Err(error) if error.is_unreachable() => Err(error),
             _ => {
-                let found = unless_refused(self.search(directory).await)?.flatten();
+                let found = unless_refused(Internal(&self.client).path_of(directory).await)?.flatten();
                 Ok(found.map(|found| if found.is_empty() { b"/".to_vec() } else { found }))
             }
         }
@@ -131,53 +127,12 @@ impl DirectoryPaths {
     /// The path before the slash of a name. That of the root is empty.
     async fn above(&mut self, directory: InodeId) -> Result<&[u8]> {
         if !self.found.contains_key(&directory) {
-            let path = self.search(directory).await?;
+            let path = Internal(&self.client).path_of(directory).await?;
             if self.found.len() >= FOUND_MAX {
                 self.found.clear();
             }
             self.found.insert(directory, path.unwrap_or_else(|| format!("inode {directory}").into()));
         }
         Ok(self.found.get(&directory).map_or(&[][..], Vec::as_slice))
-    }
-
-    /// Returns `None` if the directory is not found. The path of the root is empty.
-    async fn search(&self, directory: InodeId) -> Result<Option<Vec<u8>>> {
-        let (mut here, mut path) = (directory, Vec::new());
-        for _ in 0..DEPTH_MAX {
-            if here == InodeId::ROOT {
-                return Ok(Some(path));
-            }
-            let parent = unless_missing(self.client.stat_inode(here).await)?.and_then(|found| found.parent);
-            let Some(parent) = parent.filter(|parent| !parent.is_null()) else { break };
-            let name = match self.name_in(parent, here).await {
-                Err(error) if error.is_outside_grants() => {
-                    // The registry knows the path of an area, and the user may walk it.
-                    let grant =
-                        self.client.own_grants().await?.into_iter().find(|grant| grant.directory == here);
-                    let Some(top) = grant.map(|grant| grant.path) else { break };
-                    let is_there = self.client.resolve(&top).await.is_ok_and(|found| found == here);
-                    return Ok(is_there.then(|| [top, path].concat()));
-                }
-                name => name?,
-            };
-            let Some(name) = name else { break };
-
-            path = [&b"/"[..], &name[..], &path[..]].concat();
-            here = parent;
-        }
-        Ok(None)
-    }
-
-    async fn name_in(&self, parent: InodeId, directory: InodeId) -> Result<Option<Vec<u8>>> {
-        let (mut listing, mut seen) = (self.client.list_inode(parent, ListOptions::default()), 0);
-        while seen < NAMES_MAX
-            && let Some(page) = listing.next_page().await?
-        {
-            if let Some(entry) = page.iter().find(|entry| entry.target == directory) {
-                return Ok(Some(entry.name.to_vec()));
-            }
-            seen += page.len();
-        }
-        Ok(None)
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use eggs_client::internal::Internal;
 use eggs_client::{
     AccessKey, Client, Directory, Grant, InodeId, OpenAccessKey, PUBLISH_PAUSE, Program, Time,
 };
@@ -51,13 +52,9 @@ pub struct Caller {
 
 impl Caller {
     /// A directory and those above it, without `/`.
-    pub async fn with_those_above(&self, mut directory: InodeId) -> eggs_client::Result<Vec<u64>> {
-        let mut found = Vec::new();
-        while directory != InodeId::ROOT && !directory.is_null() && !found.contains(&directory.0) {
-            found.push(directory.0);
-            directory = self.client.stat_inode(directory).await?.parent.unwrap_or(InodeId::ROOT);
-        }
-        Ok(found)
+    pub async fn with_those_above(&self, directory: InodeId) -> eggs_client::Result<Vec<u64>> {
+        let lineage = Internal(&self.client).lineage(directory, InodeId::ROOT).await?;
+        Ok(lineage.directories().iter().map(|directory| directory.0).collect())
     }
 }
 

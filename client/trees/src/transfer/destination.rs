@@ -1,5 +1,6 @@
 //! Finds and makes the places in the cluster that copies go to.
 
+use eggs_client::internal::Internal;
 use eggs_client::{
     AttributeChanges, Client, ClientError, Directory, Metadata, MoreAttributes, NewAttributes, Replace,
 };
@@ -105,10 +106,5 @@ pub(crate) async fn is_below(
     directory: InodeId,
     above: InodeId,
 ) -> eggs_client::Result<bool> {
-    let mut at = Some(directory);
-    while let Some(inode) = at.filter(|&inode| inode != above) {
-        let parent = client.stat_inode(inode).await?.parent;
-        at = parent.filter(|&parent| parent != inode);
-    }
-    Ok(at.is_some())
+    Ok(Internal(client).lineage(directory, above).await?.is_within(above) == Some(true))
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_proto::InodeId;
+use eggs_proto::lineage::Lineage;
 use eggs_proto::pb::Policies;
-use eggs_proto::policy::Inherited;
 
 /// New files follow a changed policy after this time at the latest.
 const KNOWN_FOR: Duration = Duration::from_secs(10);
@@ -41,11 +41,11 @@ impl KnownPolicies {
 
     /// Adds all directories that are known. Returns the first one above them, of which the cluster must be asked. `None`: nothing is
     /// missing.
-    pub fn add_to(&self, inherited: &mut Inherited, now: Duration) -> Option<InodeId> {
+    pub fn add_to(&self, lineage: &mut Lineage, now: Duration) -> Option<InodeId> {
         loop {
-            let missing = inherited.missing()?;
+            let missing = lineage.missing()?;
             match self.directories.get(&missing).filter(|known| now < known.until) {
-                Some(known) => inherited.add(&known.own, known.parent),
+                Some(known) => lineage.add_with(&known.own, known.parent),
                 None => return Some(missing),
             }
         }
@@ -84,14 +84,14 @@ mod tests {
         directory: InodeId,
         now: Duration,
     ) -> (Policies, usize) {
-        let (mut inherited, mut requests) = (Inherited::by(directory), 0);
-        while let Some(missing) = known.add_to(&mut inherited, now) {
+        let (mut lineage, mut requests) = (Lineage::of(directory), 0);
+        while let Some(missing) = known.add_to(&mut lineage, now) {
             let (own, parent) = tree[&missing].clone();
-            inherited.add(&own, parent);
+            lineage.add_with(&own, parent);
             known.learn(missing, own, parent, now);
             requests += 1;
         }
-        (inherited.policies, requests)
+        (lineage.policies, requests)
     }
 
     #[test]

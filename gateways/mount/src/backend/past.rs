@@ -3,7 +3,7 @@
 //! A snapshot belongs to a mount if it is of the mounted directory, of one above it or of one below it. The mounted directory is the
 //! one that had the mounted path at the snapshot's instant, or else the one that has it now.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use eggs_client::upkeep::Upkeep;
 use eggs_client::{ClientError, FileReader, Snapshot};
 use eggs_mount_core::request::{Page, Past};
 use eggs_mount_core::{Errno, View};
+use eggs_proto::lineage::Lineage;
 use eggs_proto::{InodeId, Time, names, pb};
 
 use crate::backend::errors::Failure;
@@ -87,16 +88,9 @@ async fn directories_above(cluster: &Cluster, root: InodeId, at: Time) -> Vec<In
         return above;
     }
     let mut finder = SnapshotFinder { cluster, roots: BTreeMap::new(), places: BTreeMap::new() };
-    let mut above = Vec::new();
-    let mut directory = root;
-    while directory != InodeId::ROOT {
-        let Ok(parent) = finder.parent(directory, at).await else { break };
-        if parent.is_null() || above.contains(&parent) {
-            break;
-        }
-        above.push(parent);
-        directory = parent;
-    }
+    let lineage = finder.lineage(root, InodeId::ROOT, at).await.unwrap_or_else(|_| Lineage::of(root));
+    let all = lineage.directories().iter().copied().chain([lineage.end()]);
+    let above = Vec::from_iter(all.skip(1).filter(|directory| !directory.is_null()));
     cluster.past.keep_above(at, root, &above);
     above
 }
@@ -185,17 +179,16 @@ impl SnapshotFinder<'_> {
     }
 
     /// Whether `directory` was `other`, or below it, at an instant.
-    async fn is_within(
-        &mut self,
-        mut directory: InodeId,
-        other: InodeId,
-        at: Time,
-    ) -> Result<bool, ClientError> {
-        let mut seen = BTreeSet::new();
-        while directory != other && !directory.is_null() && seen.insert(directory) {
-            directory = self.parent(directory, at).await?;
+    async fn is_within(&mut self, directory: InodeId, other: InodeId, at: Time) -> Result<bool, ClientError> {
+        Ok(self.lineage(directory, other, at).await?.is_within(other) == Some(true))
+    }
+
+    async fn lineage(&mut self, directory: InodeId, top: InodeId, at: Time) -> Result<Lineage, ClientError> {
+        let mut lineage = Lineage::of(directory);
+        while let Some(here) = lineage.missing_below(top) {
+            lineage.add(self.parent(here, at).await?);
         }
-        Ok(directory == other)
+        Ok(lineage)
     }
 
     /// The directory that `directory` was in at an instant.
@@ -207,8 +200,7 @@ impl SnapshotFinder<'_> {
                 found.unwrap_or_default().pop().unwrap_or_default()
             }
         };
-        let left = places.was_in.iter().find(|former| former.until > at.0);
-        let parent = InodeId(left.map_or(places.owner, |former| former.directory));
+        let parent = places.parent_at(at);
         self.places.insert(directory, places);
         Ok(parent)
     }

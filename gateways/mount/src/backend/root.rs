@@ -3,8 +3,8 @@
 //! That is the directory at the mounted path. While that path does not exist, the mount follows its last directory.
 
 use bytes::Bytes;
+use eggs_client::internal::Internal;
 use eggs_client::{ClientError, Metadata, MountRoot};
-use eggs_proto::limits::PATH_BYTES_MAX;
 use eggs_proto::{InodeId, Time};
 
 use super::{Cluster, is_out_of_reach};
@@ -68,20 +68,13 @@ impl Cluster {
     }
 
     /// The present path of a directory. It is searched for only if the `known` one leads elsewhere.
-    async fn find_path(&self, mut directory: InodeId, known: Option<Vec<u8>>) -> Option<Vec<u8>> {
+    async fn find_path(&self, directory: InodeId, known: Option<Vec<u8>>) -> Option<Vec<u8>> {
         if let Some(known) = known
             && self.client.resolve(&known).await.is_ok_and(|there| there == directory)
         {
             return Some(known);
         }
-        let mut path = Vec::new();
-        while directory != InodeId::ROOT && path.len() < PATH_BYTES_MAX {
-            let parent = self.client.stat_inode(directory).await.ok()?.parent?;
-            let name = self.client.entry_of(parent, directory).await.ok()??.name;
-            path = [&b"/"[..], &name[..], &path[..]].concat();
-            directory = parent;
-        }
-        (directory == InodeId::ROOT).then_some(path)
+        Internal(&self.client).path_of(directory).await.ok()?
     }
 
     /// The directory that the mount shows for an instant; unset is now.

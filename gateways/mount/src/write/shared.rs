@@ -12,8 +12,8 @@ use eggs_mount_core::file::Rules;
 use eggs_mount_core::policies::KnownPolicies;
 use eggs_mount_core::request::NameInDir;
 use eggs_proto::limits::UNFINISHED_MAX;
+use eggs_proto::lineage::Lineage;
 use eggs_proto::names::mount_text;
-use eggs_proto::policy::Inherited;
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -285,25 +285,25 @@ impl Shared {
     }
 
     async fn policies(&self, inode: InodeId) -> Result<Policies, ClientError> {
-        let (mut inherited, mut again) = (Inherited::by(inode), true);
+        let (mut lineage, mut again) = (Lineage::of(inode), true);
         loop {
-            let missing = self.policies.lock().add_to(&mut inherited, self.started.elapsed());
+            let missing = self.policies.lock().add_to(&mut lineage, self.started.elapsed());
             let Some(missing) = missing else { break };
             let metadata = match self.client.stat_inode(missing).await {
                 // A directory below it was moved, and this one purged, since that one was asked for.
                 Err(error) if error.is_not_found() && missing != inode && again => {
                     again = false;
                     *self.policies.lock() = KnownPolicies::default();
-                    inherited = Inherited::by(inode);
+                    lineage = Lineage::of(inode);
                     continue;
                 }
                 asked => asked?,
             };
             let (own, parent) = (metadata.policies.unwrap_or_default(), metadata.parent.unwrap_or_default());
-            inherited.add(&own, parent);
+            lineage.add_with(&own, parent);
             self.learn(missing, own, parent);
         }
-        Ok(inherited.policies)
+        Ok(lineage.policies)
     }
 
     /// Notes the policies of a directory that was looked up anyway. That saves requests, and new quotas are known sooner.
