@@ -217,7 +217,7 @@ impl Client {
         }
         let request = self.handover_request((destination, old), (staging, new));
         let mut handover = Handover::plan(self, request).await.map_err(|error| error.on(destination))?;
-        handover.check_object_locks()?;
+        handover.check_object_locks().await?;
         handover.run(Box::pin(exchange)).await?;
         Ok(handover.dropped())
     }

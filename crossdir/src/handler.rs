@@ -8,7 +8,8 @@ use bytes::Bytes;
 use eggs_consensus::{Applied, GroupId};
 use eggs_crossdir_core::driver::{QUEUE_MAX, Received};
 use eggs_crossdir_core::{
-    Admitted, Answer as Known, Awaited, Room, WAIT_MAX, admit, areas, operation, prepare, purges, settings,
+    Admitted, Answer as Known, Awaited, Room, WAIT_MAX, admit, areas, object_lock, operation, prepare,
+    purges, settings,
 };
 use eggs_daemon::Secret;
 use eggs_daemon::audit::{self, Object};
@@ -130,6 +131,9 @@ impl Handler {
                 if areas.is_ok() && !caller.may(Needs::DAEMON, is_secret(&header.secret)) {
                     areas = self.check_purge(&mut op, caller, shards.level()).await.and(areas);
                 }
+                if areas.is_ok() && shards.has_object_locks() {
+                    areas = Box::pin(self.check_object_locks(&op)).await.and(areas);
+                }
                 if areas.is_ok() && shards.has_quotas() {
                     areas = Box::pin(self.check_quotas(&op, (header.session, sequence))).await.and(areas);
                 }
@@ -156,6 +160,18 @@ impl Handler {
             registry.check_locks(entries).await
         };
         purges::guard(op, checked.map_err(|why| CrossdirError::Busy.with(why))?)
+    }
+
+    async fn check_object_locks(&self, op: &Op) -> Result<(), pb::Error> {
+        for question in object_lock::questions(op) {
+            let registry = self.registry.get().ok_or(CrossdirError::Busy)?;
+            if let Some(message) =
+                registry.allow_move(question).await.map_err(|why| CrossdirError::Busy.with(why))?
+            {
+                return Err(pb::Error { message, ..CrossdirError::ObjectLocked.bare() });
+            }
+        }
+        Ok(())
     }
 
     async fn check_quotas(&self, op: &Op, write: (u64, u64)) -> Result<(), pb::Error> {

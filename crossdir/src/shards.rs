@@ -92,6 +92,10 @@ impl Shards {
         self.map.get().has_quotas
     }
 
+    pub(crate) fn has_object_locks(&self) -> bool {
+        self.map.get().has_object_locks
+    }
+
     pub(crate) async fn write(&self, shard: ShardId, op: pb::WriteOp) -> Received<pb::WriteResult> {
         self.call(shard, Op::Write(pb::Write { ops: vec![op], ..Default::default() })).await.write()
     }

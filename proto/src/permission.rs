@@ -108,6 +108,7 @@ impl registry_request::Op {
             | Self::FinishArea(_)
             | Self::TakeCredit(_)
             | Self::AllowLock(_)
+            | Self::AllowMove(_)
             | Self::PassOf(_)
             | Self::OpenShareLink(_)
             | Self::GetAccessKey(_)

@@ -58,6 +58,7 @@ struct Writer {
     locks: Option<pb::PurgeCheck>,
     /// By directory, why no file may be locked there.
     refused_locks: BTreeMap<u64, pb::Error>,
+    refused_renames: object_lock::RefusedRenames,
     /// `None` in a cluster without quotas.
     bill: Option<Mutex<Bill>>,
 }
@@ -154,12 +155,14 @@ impl Handler {
         self.cluster.borrow().check_writable(&write)?;
         let locks = if authorized || reach.is_some() { None } else { self.locks(&write).await? };
         let refused_locks = self.refused_locks(shard, &write, &reach).await?;
+        let refused_renames = self.refused_renames(shard, &write).await?;
         let reach = match reach {
             Some(reach) => Some(self.with_purges(reach, &write).await?),
             None => None,
         };
         let bill = self.bill(header, &write).await?.map(Mutex::new);
-        let writer = Arc::new(Writer { caller, authorized, reach, locks, refused_locks, bill });
+        let writer =
+            Arc::new(Writer { caller, authorized, reach, locks, refused_locks, refused_renames, bill });
         let reply = self.attempts(shard, header, &writer, &write).await;
         if let Some((bill, registry)) = writer.bill.as_ref().zip(self.registry.get()) {
             match &reply {
@@ -408,6 +411,7 @@ impl Writer {
             locked::guard(&mut command, checked);
         }
         object_lock::refuse(&mut command, &self.refused_locks);
+        object_lock::refuse_renames(&mut command, &self.refused_renames);
         let by = self.caller.name().to_string();
         // Only reads go by the ways.
         let reach = self.reach.as_deref().map(|reach| pb::Reach { ways: Vec::new(), ..reach.clone() });

@@ -111,6 +111,7 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         | Op::ListPins(_)
         | Op::CheckPurge(_)
         | Op::AllowLock(_)
+        | Op::AllowMove(_)
         | Op::RegisterMount(_)
         | Op::ListMounts(_)
         | Op::GetPass(_)

@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use eggs_client::internal::Internal;
 use eggs_client::upkeep::DeletedNames;
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, ClientError, ClusterSecret};
 use eggs_daemon::Secret;
-use eggs_proto::limits::{DEPTH_MAX, SNAPSHOTS_MAX, WAY_MAX};
+use eggs_proto::limits::{SNAPSHOTS_MAX, WAY_MAX};
 use eggs_proto::lineage::Lineage;
 use eggs_proto::{InodeId, RegistryError, ServiceError, pb};
 use eggs_trees::DirectoryPaths;
@@ -117,6 +118,19 @@ impl Directories {
             }
         }
         Ok(way)
+    }
+
+    /// Refuses a move that would take locked versions from their keys.
+    pub async fn check_move(&self, op: &pb::AllowMove) -> Result<(), pb::Error> {
+        let Err(error) = Internal(self.client().await?).check_keeps_keys(op).await else { return Ok(()) };
+        match &error {
+            ClientError::Refused { reason, .. } if error.is_object_locked() => {
+                Err(pb::Error { message: reason.clone(), ..RegistryError::Malformed.bare() })
+            }
+            // The move fails for the same reason.
+            _ if error.is_not_found() => Ok(()),
+            _ => Err(failed(&error)),
+        }
     }
 
     /// Refuses a directory that is not under the policy `object-lock`. A removed one has the policies of its last place.

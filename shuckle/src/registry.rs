@@ -202,6 +202,9 @@ impl Registry {
         if let Op::AllowLock(op) = &op {
             Box::pin(self.inner.directories.check_object_lock(InodeId(op.directory))).await?;
         }
+        if let Op::AllowMove(op) = &op {
+            Box::pin(self.inner.directories.check_move(op)).await?;
+        }
         self.refuse_purge_in_doubt(&op).await?;
         let changed = changes::object(&op);
         let entry = changes::entry(&op, &caller, has_secret, address_of(extensions).filter(|_| !passed_on));

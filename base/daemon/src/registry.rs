@@ -39,7 +39,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the registry may read whole trees, or the way to a directory, for its answer.
 fn is_long(op: &Op) -> bool {
-    matches!(op, Op::CheckPurge(_) | Op::AllowLock(_) | Op::NoteChange(_))
+    matches!(op, Op::CheckPurge(_) | Op::AllowLock(_) | Op::AllowMove(_) | Op::NoteChange(_))
         || matches!(op, Op::TakeCredit(op) if !op.measures.is_empty())
 }
 
@@ -167,7 +167,18 @@ impl Registry {
     /// # Errors
     /// Why there is no answer, for people.
     pub async fn allow_lock(&self, op: pb::AllowLock) -> Result<Option<String>, String> {
-        let op = Op::AllowLock(op);
+        self.objection(Op::AllowLock(op)).await
+    }
+
+    /// Asks whether a directory may leave its path. Returns why not, for people.
+    ///
+    /// # Errors
+    /// Why there is no answer, for people.
+    pub async fn allow_move(&self, op: pb::AllowMove) -> Result<Option<String>, String> {
+        self.objection(Op::AllowMove(op)).await
+    }
+
+    async fn objection(&self, op: Op) -> Result<Option<String>, String> {
         match Box::pin(self.replicas.ask(&self.header(), &op, CALL, CHECK_TIMEOUT)).await {
             Ok((_, Answer::Registered(_))) => Ok(None),
             Ok((address, _)) => Err(format!("unexpected reply from {address}")),

@@ -1,14 +1,16 @@
 //! Under the policy `object-lock`, versions stay at their keys (ADR 0081).
 //!
-//! A directory takes all its versions along, and no server knows whether one of them is locked. So every move, undelete and `publish` asks here.
+//! A directory takes all its versions along, and its shard does not know whether one of them is locked. So every move, undelete and `publish`
+//! asks here. Shards and the coordinator do so through the registry, for the clients that do not.
 
 use eggs_proto::names::MOVING;
 use eggs_proto::retention::Lifetime;
-use eggs_proto::{InodeId, ShardError};
+use eggs_proto::{InodeId, ShardError, Time, pb};
 use futures_util::future::BoxFuture;
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
+use crate::internal::Internal;
 use crate::types::{Death, ListOptions, Policies};
 
 /// What is about to lose its name.
@@ -33,22 +35,64 @@ pub(crate) fn check_may_replace(policies: &Policies, what: &str) -> Result<()> {
     Ok(())
 }
 
-fn refusal(rule: &str, what: &str) -> ClientError {
+pub(crate) fn refusal(rule: &str, what: &str) -> ClientError {
     let reason =
         format!("{}: {rule}, because locked versions must keep their paths", ShardError::ObjectLocked);
     ClientError::refused(Refusal::PermissionDenied, reason, what)
+}
+
+impl<'a> Internal<'a> {
+    /// The answer of the registry.
+    pub fn check_keeps_keys(self, op: &'a pb::AllowMove) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let [directory, target, new_directory] = [op.directory, op.target, op.new_directory].map(InodeId);
+            if op.died_at != 0 {
+                let name = op.name.clone();
+                let death = Death {
+                    directory,
+                    name,
+                    target,
+                    created_at: Time::ZERO,
+                    died_at: Time(op.died_at),
+                    owned: true,
+                };
+                return self.0.check_may_undelete(&death, new_directory, &op.new_name).await;
+            }
+            match is_copy(&op.name) && directory == new_directory {
+                true => Ok(()),
+                false => {
+                    // A listing of now would wait for the holder of the directory, whose release may be queued behind this move.
+                    self.0.stat_inode(target).await?;
+                    self.0.check_not_pinned(directory, target, self.0.now(), "").await
+                }
+            }
+        })
+    }
+}
+
+/// A move from another area ends with the rename of its copy.
+fn is_copy(name: &[u8]) -> bool {
+    name.starts_with(MOVING.as_bytes())
 }
 
 impl Client {
     /// Refuses to move a directory that is below one with `object-lock`, unless it has no entries, living or dead. It sends no request
     /// where that policy does not apply.
     pub(crate) async fn check_may_move(&self, leaving: Leaving<'_>, what: &str) -> Result<()> {
-        // A move from another area ends with the rename of its copy.
-        let is_copy = leaving.name.starts_with(MOVING.as_bytes());
-        if is_copy || !leaving.inode.is_directory() || !has_object_lock(leaving.policies) {
+        if is_copy(leaving.name) || !leaving.inode.is_directory() || !has_object_lock(leaving.policies) {
             return Ok(());
         }
-        if self.is_pinned(leaving.parent, leaving.inode).await? {
+        self.check_not_pinned(leaving.parent, leaving.inode, Time::ZERO, what).await
+    }
+
+    async fn check_not_pinned(
+        &self,
+        parent: InodeId,
+        directory: InodeId,
+        at: Time,
+        what: &str,
+    ) -> Result<()> {
+        if self.is_pinned(parent, directory, at).await? {
             let rule = "below the policy object-lock, a directory that has or had entries cannot be moved";
             return Err(refusal(rule, what));
         }
@@ -83,13 +127,14 @@ impl Client {
         Ok(self.list_inode(directory, first).with_markers().next().await?.is_some())
     }
 
-    fn is_pinned(&self, parent: InodeId, directory: InodeId) -> BoxFuture<'_, Result<bool>> {
+    fn is_pinned(&self, parent: InodeId, directory: InodeId, at: Time) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             // The policy may be only the directory's own, which moves with it.
             if !has_object_lock(self.directory_inode(parent).await?.policies()) {
                 return Ok(false);
             }
-            let mut living = self.list_inode(directory, ListOptions { page: 1, ..ListOptions::default() });
+            let mut living =
+                self.list_inode(directory, ListOptions { at, page: 1, ..ListOptions::default() });
             // In this order, an entry that dies meanwhile is still found.
             Ok(living.next().await?.is_some() || self.has_dead_entries(directory).await?)
         })

@@ -19,7 +19,7 @@ use super::handover::{Handover, Pair};
 use super::policies::Policy;
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
-use crate::names::locked_keys::check_may_replace;
+use crate::names::locked_keys::{check_may_replace, has_object_lock, refusal};
 use crate::names::path::Path;
 use crate::types::{Replace, Resolved};
 
@@ -91,10 +91,19 @@ impl Handover {
         ClientError::refused(Refusal::Other, reason, self.what(b""))
     }
 
-    /// Refuses a `publish` that would replace a directory with `object-lock` further down in the old tree.
-    pub(crate) fn check_object_locks(&self) -> Result<()> {
+    /// Refuses a `publish` over a tree that has `object-lock` anywhere. A move of it is a copy, which would leave the locks behind.
+    pub(crate) async fn check_object_locks(&self) -> Result<()> {
+        let Some(pair) = self.pairs.iter().find(|pair| has_object_lock(&pair.old.policies)) else {
+            return Ok(());
+        };
         let what = self.what(b"");
-        self.pairs.iter().try_for_each(|pair| check_may_replace(&pair.old.policies, &what))
+        if !self.is_move() {
+            return check_may_replace(&pair.old.policies, &what);
+        }
+        match self.client.cluster_map().await?.has_object_locks {
+            true => Err(refusal("a tree with the policy object-lock cannot be moved to another area", &what)),
+            false => Ok(()),
+        }
     }
 
     /// Makes the handover, or has it made. `switch` does what [`Handover::switch`] does, with the caller's paths in its errors.
@@ -157,21 +166,20 @@ impl Handover {
 }
 
 impl Client {
-    /// Refuses if the cluster's level lets no copy of this directory get its settings.
+    /// Refuses early if no copy of this directory can get its settings: for the cluster's level, or for object locks.
     #[doc(hidden)]
     pub fn check_level_for_handover<'a>(&'a self, original: &'a [u8]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            if self.has_handovers().await? {
-                return Ok(());
-            }
             let path = Path::parse(original)?;
             let found = self.at(Time::ZERO).lookup(original).await?;
             // No successor needs fewer rights than the tree itself.
-            let request = self.handover_request((&path, &found), (&path, &found));
+            let mut request = self.handover_request((&path, &found), (&path, &found));
+            request.renamed_to = path.names.last().cloned().unwrap_or_default();
             let handover = Handover::plan(self, request).await?;
+            handover.check_object_locks().await?;
             match handover.janitor() {
-                Janitor::Needed => Err(handover.impossible(UNTIL_UPGRADED)),
-                Janitor::Preferred | Janitor::Unneeded => Ok(()),
+                Janitor::Needed if !self.has_handovers().await? => Err(handover.impossible(UNTIL_UPGRADED)),
+                _ => Ok(()),
             }
         })
     }

@@ -55,6 +55,7 @@ impl Handover {
     /// Refuses a plan that would end what the user may not end, exceed a quota, or give the user more rights.
     pub fn check(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            self.check_object_locks().await?;
             for old in &self.unpaired {
                 if self.is_move() {
                     let reason = "its settings cannot go along, because the copy has no such path";

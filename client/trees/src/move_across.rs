@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use eggs_client::{ListOptions, PUBLISH_PAUSE, Replace};
+use eggs_client::{ListOptions, ObjectLock, PUBLISH_PAUSE, Replace};
 use eggs_proto::settings::Setting;
 use eggs_proto::{InodeId, Time};
 
-use crate::error::unless_missing;
+use crate::error::{unless_missing, unless_refused};
 use crate::{
     About, ClusterPath, CopyOptions, Differences, Error, RemoveOptions, Result, Trees, UndeleteOptions,
     placeholders,
@@ -44,13 +44,20 @@ impl Trees {
         if found.is_directory() {
             return self.rename_across(from, to, false, &|| true).await;
         }
+        // Only a regular file under versioning has an answer.
+        let lock = unless_refused(client.object_lock(from.as_bytes(), None).await).about(from)?;
+        if found.is_file() && lock.is_some_and(|lock| lock != ObjectLock::default()) {
+            return Err(Error::refused(from, "operation not permitted: the file is locked"));
+        }
         let (copy, _) = trees.copy_beside(from, found.inode, to).await?;
         let placed = client.rename(&copy, to, replace).await.about(to);
         if is_refused(&placed) {
             let _ = trees.remove_all(&copy).await;
         }
         placed?;
-        trees.remove_all(from).await?;
+        // A version that was saved since the copy must stay.
+        let above = client.directory(&from.parent()).await.about(from)?;
+        above.unlink_expected(from.name().unwrap_or_default(), found.inode).await.about(from)?;
         trees.remove_leftovers(found.inode, &to.parent()).await;
         Ok(())
     }

@@ -62,6 +62,7 @@ pub mod driver;
 pub mod locks;
 pub mod machine;
 mod moves;
+pub mod object_lock;
 mod prepare;
 pub mod purges;
 pub mod quota;

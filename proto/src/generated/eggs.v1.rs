@@ -6551,7 +6551,7 @@ pub struct RegistryRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301, 430, 431, 432, 433, 434, 435, 436, 437, 438, 520, 600"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301, 430, 431, 432, 433, 434, 435, 436, 437, 438, 520, 600, 620"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -6697,6 +6697,8 @@ pub mod registry_request {
         /// From level 5 on.
         #[prost(message, tag = "600")]
         SetLosses(super::SetLosses),
+        #[prost(message, tag = "620")]
+        AllowMove(super::AllowMove),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7109,6 +7111,9 @@ pub struct ClusterMapReply {
     pub reigns: ::prost::alloc::vec::Vec<Reign>,
     #[prost(fixed64, tag = "613")]
     pub went_back_at: u64,
+    /// Level 5: a version has had an object lock or a legal hold, so servers ask before they move a directory (AllowMove).
+    #[prost(bool, tag = "620")]
+    pub has_object_locks: bool,
 }
 /// What the leaders of all shards have counted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7744,6 +7749,24 @@ pub struct AllowLock {
     /// 0: it is a legal hold, which has no date.
     #[prost(fixed64, tag = "2")]
     pub until: u64,
+}
+/// A shard or the coordinator asks whether a directory may leave its path, where the policy `object-lock` may keep it. Answers
+/// registered, or Malformed with the reason. Needs the cluster secret.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AllowMove {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "3")]
+    pub target: u64,
+    /// Of an undelete.
+    #[prost(fixed64, tag = "4")]
+    pub died_at: u64,
+    #[prost(fixed64, tag = "5")]
+    pub new_directory: u64,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub new_name: ::prost::bytes::Bytes,
 }
 /// Stops the collector, or lets it go on. Answers registered.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11715,6 +11738,9 @@ pub struct FileRow {
     /// From level 4 on: those of its areas that do not open its contents yet, because a lender may be outside (AR-5).
     #[prost(uint64, repeated, tag = "430")]
     pub unchecked_areas: ::prost::alloc::vec::Vec<u64>,
+    /// Level 5: the object lock and the legal hold of its entry, if that is in this shard.
+    #[prost(message, optional, tag = "620")]
+    pub lock: ::core::option::Option<VersionState>,
 }
 /// A: what the change of attributes at the instant in the key replaced. To read an earlier instant, the rows after it are taken
 /// back, the latest first. Fields that did not change are unset.

@@ -29,6 +29,7 @@ pub struct Cluster {
     pub level: u32,
     /// Writes need credit where a quota applies.
     pub has_quotas: bool,
+    pub has_object_locks: bool,
     is_read_only: bool,
     /// How long the root directory keeps its past from the beginning; 0: it is not said.
     pub(crate) keep_ns: u64,
@@ -86,6 +87,7 @@ impl Cluster {
             disks_hash: spread::disks_hash(&map.block_services),
             level: map.level,
             has_quotas: map.has_quotas,
+            has_object_locks: map.has_object_locks,
             is_read_only: backups::is_read_only(map),
             keep_ns: map.keep_ns,
             grace_ns: map.grace_ns,

@@ -4,19 +4,22 @@
 //! Unlink and replace do not: the dead entry keeps both the file and the lock.
 //!
 //! A shard knows no inherited policies. So before its leader logs a lock, it asks the registry the [`questions`] of the request, and
-//! [`refuse`]s what that does not allow. [`Allowed`] remembers the answers.
+//! [`refuse`]s what that does not allow. [`Allowed`] remembers the answers. The same goes for [`renames`] of directories.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::Role;
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
 use eggs_proto::pb::write_op::Op;
+use eggs_proto::properties::{NOTED, RECORD, USER};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{Context, Stop, read_meta};
 use crate::rights::Rights;
+use crate::schema;
 
 /// Dates are rounded up to this for the registry, so that a stream of uploads with one retention costs it one write in this time.
 const ROUNDING_NS: u64 = 60_000_000_000;
@@ -29,6 +32,26 @@ impl Context<'_, '_> {
     /// Refuses to take a file from an entry that has this state.
     pub fn check_unlocked(&self, state: Option<pb::VersionState>) -> Result<(), Stop> {
         Ok(state.unwrap_or_default().check_unlocked(self.lock_date())?)
+    }
+
+    /// Copies a lock to the row of its file, where a change of attributes finds it.
+    pub fn note_lock(&mut self, file: InodeId, state: pb::VersionState) -> Result<(), TableError> {
+        let key = schema::file_key(file);
+        let row: Option<pb::FileRow> = schema::get(&*self.tx, &key)?;
+        let Some(row) = row.filter(|_| self.meta().level >= LEVEL_DRIVES) else { return Ok(()) };
+        let pb::VersionState { locked_until, has_legal_hold, .. } = state;
+        let lock = Some(pb::VersionState { locked_until, has_legal_hold, ..Default::default() });
+        self.put(key, &pb::FileRow { lock, ..row })
+    }
+
+    /// Refuses to change what S3 shows as the time and the metadata of a locked version. Clients that encrypt keep their keys there.
+    pub fn check_locked_metadata(&self, file: &pb::FileRow, op: &pb::SetAttributes) -> Result<(), Stop> {
+        let set = op.set_xattrs.iter().filter(|xattr| !file.xattrs.contains(xattr)).map(|xattr| &xattr.name);
+        let changes_metadata = set
+            .chain(&op.remove_xattrs)
+            .any(|name| name.starts_with(USER.as_bytes()) || name == RECORD || name == NOTED);
+        let changes_time = op.mtime.is_some_and(|mtime| mtime != file.mtime);
+        self.check_unlocked(file.lock.filter(|_| changes_metadata || changes_time))
     }
 
     /// Locks end by this time.
@@ -75,6 +98,60 @@ pub fn refuse(command: &mut pb::ShardCommand, refused: &BTreeMap<u64, pb::Error>
         {
             chosen.refused = Some(refusal.clone());
         }
+    }
+}
+
+/// The names that an operation takes from their inodes. The targets are not known yet.
+pub fn renames(op: &pb::WriteOp) -> Vec<pb::AllowMove> {
+    let leaves = |directory, name: &Bytes, new_name: &Bytes| pb::AllowMove {
+        directory,
+        name: name.clone(),
+        new_directory: directory,
+        new_name: new_name.clone(),
+        ..Default::default()
+    };
+    match &op.op {
+        Some(Op::Rename(op)) => vec![leaves(op.directory, &op.old_name, &op.new_name)],
+        Some(Op::Exchange(op)) => vec![
+            leaves(op.directory, &op.name, &op.other_name),
+            leaves(op.directory, &op.other_name, &op.name),
+        ],
+        _ => Vec::new(),
+    }
+}
+
+/// Those renames that the registry must allow, with their targets.
+///
+/// # Errors
+/// If the state cannot be read.
+pub fn of_directories(
+    view: &dyn Table,
+    mut renames: Vec<pb::AllowMove>,
+) -> Result<Vec<pb::AllowMove>, TableError> {
+    for rename in &mut renames {
+        let entry: Option<pb::EdgeRow> =
+            schema::get(view, &schema::living_key(InodeId(rename.directory), &rename.name))?;
+        rename.target = entry.map_or(0, |entry| entry.target);
+    }
+    renames.retain(|rename| InodeId(rename.target).is_directory());
+    Ok(renames)
+}
+
+/// By the directory and the name.
+pub type RefusedRenames = BTreeMap<(u64, Bytes), pb::Error>;
+
+/// Marks these renames in a prepared command.
+pub fn refuse_renames(command: &mut pb::ShardCommand, refused: &RefusedRenames) {
+    if refused.is_empty() {
+        return;
+    }
+    for chosen in &mut command.ops {
+        let refusal = chosen
+            .op
+            .iter()
+            .flat_map(renames)
+            .find_map(|rename| refused.get(&(rename.directory, rename.name)));
+        chosen.refused = chosen.refused.take().or(refusal.cloned());
     }
 }
 

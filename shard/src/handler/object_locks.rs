@@ -1,11 +1,12 @@
-//! Asks the registry whether the files of a request may be locked (ADR 0081).
+//! Asks the registry whether the files of a request may be locked, and its directories renamed (ADR 0081).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use eggs_consensus::{GroupId, Views};
+use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::{InodeId, ServiceError as _, ShardError, ShardId, Time, pb};
-use eggs_shard_core::object_lock;
+use eggs_shard_core::object_lock::{self, RefusedRenames};
 
 use super::{Handler, Reach};
 
@@ -21,6 +22,46 @@ impl Handler {
         for question in object_lock::questions(write) {
             let refusal = Box::pin(self.refusal_to_lock(shard, question, reach)).await?;
             refused.extend(refusal.map(|refusal| (question.directory, refusal)));
+        }
+        Ok(refused)
+    }
+
+    pub(super) async fn refused_renames(
+        &self,
+        shard: ShardId,
+        write: &pb::Write,
+    ) -> Result<RefusedRenames, pb::Error> {
+        if !self.cluster.borrow().has_object_locks {
+            return Ok(RefusedRenames::new());
+        }
+        // `prepare` refuses longer requests.
+        let renames = Vec::from_iter(write.ops.iter().take(BATCH_OPS_MAX).flat_map(object_lock::renames));
+        if renames.is_empty() {
+            return Ok(RefusedRenames::new());
+        }
+        Box::pin(self.ask_about_renames(shard.into(), renames)).await
+    }
+
+    async fn ask_about_renames(
+        &self,
+        group: GroupId,
+        renames: Vec<pb::AllowMove>,
+    ) -> Result<RefusedRenames, pb::Error> {
+        let look = move |views: &Views<'_>, _: Time| {
+            views.get(group).map(|view| object_lock::of_directories(view, renames.clone()))
+        };
+        let Some(questions) = self.shell.agreed(group, self.shell.consensus.read(vec![group], look)).await?
+        else {
+            return Err(self.shell.not_leader(group).await);
+        };
+        let mut refused = RefusedRenames::new();
+        for question in questions.map_err(|error| ShardError::Internal.with(error))? {
+            let registry = self.registry.get().ok_or(ShardError::Busy)?;
+            let entry = (question.directory, question.name.clone());
+            let refusal = registry.allow_move(question).await.map_err(|why| ShardError::Busy.with(why))?;
+            refused.extend(
+                refusal.map(|message| (entry, pb::Error { message, ..ShardError::ObjectLocked.bare() })),
+            );
         }
         Ok(refused)
     }

@@ -35,6 +35,7 @@ pub fn operation_name(op: &Op) -> &'static str {
         Op::DeletePin(_) => "delete_pin",
         Op::CheckPurge(_) => "check_purge",
         Op::AllowLock(_) => "allow_lock",
+        Op::AllowMove(_) => "allow_move",
         Op::ListPins(_) => "list_pins",
         Op::PauseCollection(_) => "pause_collection",
         Op::RegisterMount(_) => "register_mount",

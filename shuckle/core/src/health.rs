@@ -228,6 +228,8 @@ impl Health {
             // These are read with `list_pins`, after the others have confirmed that this one still leads.
             Op::CheckPurge(_) => Err(RegistryError::Internal.with("the shell checks purges").into()),
             Op::AllowLock(op) => crate::locked::allow(view, op),
+            // The shell has read the directories.
+            Op::AllowMove(_) => Ok(Step::Answer(Reply::Registered(pb::Registered::default()))),
             Op::ListPins(_) => Err(RegistryError::Internal.with("snapshots are read by `list_pins`").into()),
             Op::PauseCollection(op) if op.trusts_clock => self.trust_clock(view, now),
             Op::PauseCollection(op) => pins::request(view, Command::PauseCollection(*op)),

@@ -181,7 +181,17 @@ pub fn map(whole: &pb::ClusterMapReply) -> pb::ClusterMapReply {
     let &pb::ClusterMapReply {
         now, version, unchanged, listening, keep_ns, grace_ns, collection_paused, ..
     } = whole;
-    pb::ClusterMapReply { now, version, unchanged, listening, keep_ns, grace_ns, collection_paused, ..map }
+    pb::ClusterMapReply {
+        now,
+        version,
+        unchanged,
+        listening,
+        keep_ns,
+        grace_ns,
+        collection_paused,
+        has_object_locks: whole.has_object_locks,
+        ..map
+    }
 }
 
 #[cfg(test)]

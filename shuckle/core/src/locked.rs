@@ -65,11 +65,13 @@ pub fn lock_text(all: &pb::ListPinsReply) -> Option<String> {
 
 /// The step for [`pb::AllowLock`], once the shell has found the directory's policy.
 pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, Stop> {
-    if op.until <= meta_with_locks(view)?.objects_locked_until {
+    // A legal hold has no date, but the map must show that there are locks.
+    let until = op.until.max(1);
+    if until <= meta_with_locks(view)?.objects_locked_until {
         return Ok(Step::Answer(Reply::Registered(pb::Registered::default())));
     }
     Ok(Step::Log(pb::RegistryCommand {
-        command: Some(Command::RaiseObjectsLockedUntil(op.until)),
+        command: Some(Command::RaiseObjectsLockedUntil(until)),
         ..Default::default()
     }))
 }

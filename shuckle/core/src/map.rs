@@ -84,6 +84,8 @@ impl Health {
             grace_ns: meta.grace_ns,
             collection_paused: meta.collection_paused,
             has_quotas: meta.has_quotas,
+            has_object_locks: meta.objects_locked_until != 0
+                && meta.level >= eggs_proto::limits::LEVEL_DRIVES,
             access: Some(access_of(&meta)),
             access_counts: Some(access_counts(view, now)?),
             now: now.0,

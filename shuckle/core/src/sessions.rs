@@ -99,6 +99,7 @@ pub fn is_write(op: &Op) -> bool {
         | Op::ListPins(_)
         | Op::CheckPurge(_)
         | Op::AllowLock(_)
+        | Op::AllowMove(_)
         | Op::RegisterMount(_)
         | Op::ListMounts(_)
         | Op::GetPass(_)

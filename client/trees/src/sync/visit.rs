@@ -244,13 +244,24 @@ impl SyncTree {
         }
         node.is_same = false;
         self.copier.open_up(to)?;
+        // A locked version keeps its metadata, so the name gets a new version.
+        let locked = &Mutex::new(Vec::new());
         let give = |item| async move {
-            let is_changed = self.copier.give(to, &item).await?;
+            let is_changed = match self.copier.give(to, &item).await {
+                Err(error)
+                    if error.client_error().is_some_and(eggs_client::ClientError::is_object_locked) =>
+                {
+                    locked.lock().push(item);
+                    return Ok(());
+                }
+                given => given?,
+            };
             let summary = &mut *self.summary.lock();
             *if is_changed { &mut summary.changed_attributes } else { &mut summary.same_files } += 1;
             Ok(())
         };
         broken |= run.each(given, give).await?;
+        copied.append(&mut locked.lock());
         if matches!(node.from, ReadEnd::Local(_)) {
             // What comes out of the cluster is expected where it is copied.
             progress.expect_bytes(copied.iter().map(|item| item.state.bytes()).sum());

@@ -20,6 +20,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockVersion) -> Answ
     // The collector has not planned for the end of a legal hold, which has no date.
     let is_released = before.has_legal_hold && !state.has_legal_hold && matches!(version, Version::Dead(..));
     context.set_version_state(directory, version, state)?;
+    context.note_lock(InodeId(entry.target), state)?;
     if is_released && row.visit > context.time.0 {
         context.plan_visit(directory, &mut row, context.time)?;
         context.put(schema::directory_key(directory), &row)?;

@@ -38,6 +38,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::SetAttributes) -> Ans
         let mut row = row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {inode}")))?;
         if context.meta().level >= LEVEL_NEEDS {
             holds::check_file(context, &row)?;
+            context.check_locked_metadata(&row, &op)?;
             settle_record(&mut row, &op);
         }
         let fields = Fields {

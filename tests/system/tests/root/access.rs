@@ -15,6 +15,7 @@ mod local_user;
 mod locked;
 mod members;
 mod needs;
+mod object_locks;
 mod operations;
 mod passes;
 mod plain;
