@@ -17,6 +17,7 @@
 use bytes::Bytes;
 use eggs_proto::limits::NAME_BYTES_MAX;
 use eggs_proto::names::REPLACED;
+use eggs_proto::retention::{ALL_TIME, Lifetime};
 use eggs_proto::versions::Versioned;
 use eggs_proto::{InodeId, ShardError, Time};
 use futures_util::future::BoxFuture;
@@ -29,7 +30,7 @@ use crate::names::locked_keys::check_may_replace;
 use crate::names::path::Path;
 use crate::names::removals::PUBLISH_PAUSE;
 use crate::settings::handover::{DroppedPolicy, Handover};
-use crate::types::{AttributeChanges, Entry, ListOptions, Metadata, Replace, Resolved};
+use crate::types::{AttributeChanges, Entry, ListOptions, Metadata, Policies, Replace, Resolved};
 
 const REPLACES: &[u8] = b"eggs.replaces";
 /// Other programs may change the names between the look-up and the exchange.
@@ -105,7 +106,7 @@ impl Client {
     /// What is set on a directory stays at its path: quota, policies, grants, snapshots, exports, access keys, keys and mounts. A policy
     /// that the new directory has itself wins, and files stay stored as they were written. Nothing is published if the new tree exceeds a
     /// quota, or if a setting would end that the caller may not end. The janitor moves what the caller cannot, so this may wait for it.
-    /// A directory in which the policy `object-lock` applies is not replaced.
+    /// A directory in which the policy `object-lock` applies is not replaced, and one whose own `expire` is shorter than the destination's is not published.
     pub async fn publish(
         &self,
         staging: impl AsRef<[u8]>,
@@ -135,6 +136,11 @@ impl Client {
                 let old = self.found(destination).await?;
                 let since = old.as_ref().map(|old| old.created_at);
                 let new = self.found(staging).await?.ok_or(PublishError::NotStaged { since })?;
+                let there = match &old {
+                    Some(old) => old.policies.clone(),
+                    None => self.parent_of(destination).await?.0.policies().clone(),
+                };
+                Client::check_expiry(&new, &there, &paths.0)?;
                 let becomes_version = old.as_ref().is_some_and(|old| becomes_version(old, &new));
                 let placed = match &old {
                     None => self.rename(staging, destination, Replace::Refuse).await.map(|_| Vec::new()),
@@ -181,6 +187,18 @@ impl Client {
             Err(ClientError::refused(Refusal::Changed, "other commands kept changing it; try again", what)
                 .into())
         })
+    }
+
+    /// The `expire` of a staging directory is meant for its leftovers. It would go along, and empty what was published.
+    fn check_expiry(new: &Resolved, there: &Policies, staging: &Path) -> Result<()> {
+        let age_ns = |policies: Option<&Policies>| {
+            policies.and_then(|set| Lifetime::Expire.in_policies(set)).unwrap_or(ALL_TIME)
+        };
+        if age_ns(new.metadata.policies.as_ref()) >= age_ns(Some(there)) {
+            return Ok(());
+        }
+        let reason = "its policy expire would delete the published files; stage them in a subdirectory, or set that policy on the destination, too";
+        Err(ClientError::refused(Refusal::Other, reason, staging))
     }
 
     /// `None`: nothing has the name.

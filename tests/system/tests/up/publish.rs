@@ -301,3 +301,19 @@ fn a_program_that_walks_through_the_old_tree_finds_all_of_it() {
     });
     up.stop();
 }
+
+#[test]
+fn the_expiry_of_a_staging_directory_does_not_reach_what_is_published() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /staging/run /site");
+    drop(ctl.run(["policy", "set", "/staging", "expire=1d"]).code(0));
+    for destination in ["/site", "/new"] {
+        ctl.refused(&format!("publish /staging {destination}"), &["would delete the published files"]);
+    }
+    ctl.ok("publish /staging/run /site");
+    assert!(!ctl.ok("policy get /site").text().contains("expire"));
+    drop(ctl.run(["policy", "set", "/site", "expire=1d"]).code(0));
+    ctl.ok("publish /staging /site");
+}
