@@ -60,6 +60,10 @@ impl Bucket {
                     }
                     Ok(made) => directory = made,
                 }
+                // The way ends where the names do.
+                if let Some(removed) = way.iter().nth_back(names.len() - number - 1) {
+                    Box::pin(self.protect_as(&directory, removed)).await?;
+                }
             }
             return Ok(directory);
         }

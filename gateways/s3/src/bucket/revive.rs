@@ -1,7 +1,8 @@
 //! Under versioning, a prefix that returns gets its removed directory back, so that the versions of its keys stay in one place.
 
 use bytes::Bytes;
-use eggs_client::{Death, Directory, Metadata, Policies};
+use eggs_client::{AttributeChanges, Death, Directory, Metadata, Policies};
+use eggs_proto::acl;
 use eggs_s3_core::list::Shown;
 use s3s::S3Result;
 
@@ -15,6 +16,10 @@ fn unless_refused<T>(result: eggs_client::Result<T>) -> S3Result<Option<T>> {
         Err(error) if error.refusal().is_some() => Ok(None),
         result => result.map(Some).s3(),
     }
+}
+
+fn default_acl(directory: &Metadata) -> Option<Bytes> {
+    directory.xattrs.iter().find(|(name, _)| name == acl::DEFAULT).map(|(_, value)| value.clone())
 }
 
 impl Bucket {
@@ -38,6 +43,13 @@ impl Bucket {
         if needed.is_none() && !matches!(was, Shown::Never) {
             return Ok(None);
         }
+        // The ACLs of the parent may have changed since, and an upload inherits those of today.
+        let passed_on = default_acl(&client.stat_inode(parent.inode()).await.s3()?);
+        let is_outdated = matches!(was, Shown::Never) && default_acl(&metadata) != passed_on;
+        let has_own_acl = passed_on.is_none() && metadata.xattrs.iter().any(|(name, _)| name == acl::ACCESS);
+        if (is_outdated || has_own_acl) && needed.is_none() {
+            return Ok(None);
+        }
         // Settings have ended with their directory, and an upload must not bring them back.
         let has_policies = metadata.policies.as_ref().is_some_and(|own| *own != Policies::default());
         if has_policies || self.may_have_settings(death.target).await.unwrap_or(true) {
@@ -53,6 +65,33 @@ impl Bucket {
             Shown::WhileEmpty(_) => self.mark_implied(&directory).await?,
             Shown::Never => {}
         }
+        if is_outdated {
+            let mut changes = AttributeChanges::default();
+            match passed_on {
+                Some(value) => changes.set_xattrs.push((acl::DEFAULT.into(), value)),
+                None => changes.remove_xattrs.push(acl::DEFAULT.into()),
+            }
+            client.set_attributes_inode(death.target, changes).await.s3()?;
+        }
         Ok(Some((directory, metadata)))
+    }
+
+    /// Gives a new directory the permissions of the removed one that it stands for, so that a version which comes back stays protected.
+    pub(super) async fn protect_as(&self, made: &Directory, removed: &Death) -> S3Result<()> {
+        let client = &self.caller.client;
+        let was = client.stat_inode(removed.target).await.s3()?;
+        let mut changes = AttributeChanges {
+            mode: Some(was.mode),
+            uid: Some(was.uid),
+            gid: Some(was.gid),
+            ..Default::default()
+        };
+        let access_acl =
+            |directory: Metadata| directory.xattrs.into_iter().find(|(name, _)| name == acl::ACCESS);
+        changes
+            .remove_xattrs
+            .extend(access_acl(client.stat_inode(made.inode()).await.s3()?).map(|(name, _)| name));
+        changes.set_xattrs.extend(access_acl(was));
+        client.set_attributes_inode(made.inode(), changes).await.s3()
     }
 }

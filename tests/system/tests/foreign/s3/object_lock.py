@@ -181,3 +181,41 @@ def test_a_legal_hold_lasts_until_it_is_ended(vault):
     vault.put_object_legal_hold(LegalHold={"Status": "OFF"}, **version)
     vault.delete_object(**version)
     assert [found["Size"] for found in vault.list_object_versions()["Versions"]] == [1]
+
+
+def test_a_prefix_that_returns_gives_no_access_back(vault):
+    top = f"/{vault.name}"
+    mounted = Path(f"mount{top}")
+
+    def acl_of(key):
+        until((mounted / key).exists)
+        return subprocess.check_output(["getfacl", "-cn", mounted / key], text=True)
+
+    until(mounted.exists)
+    subprocess.run(["setfacl", "-m", "d:u:1003:rx", mounted], check=True)
+    vault.put("in/x")
+    vault.delete_object(Key="in/x")
+    subprocess.run(["setfacl", "-R", "-x", "u:1003,d:u:1003", mounted], check=True)
+    for key in "in/a", "in/b", "in/c":
+        vault.put(key)
+        assert "1003" not in acl_of(key), key
+
+    eggsctl(f"mkdir -m 700 {top}/private")
+    eggsctl(f"quota set {top}/private --files 100")
+    vault.put("private/deep/f")
+    marker = vault.delete_object(Key="private/deep/f")["VersionId"]
+    eggsctl(f"rm -r {top}/private")
+    vault.delete_object(Key="private/deep/f", VersionId=marker)
+    assert "other::---" in acl_of("private")
+    assert "other::r-x" in acl_of("private/deep")
+
+
+def test_a_sync_of_other_metadata_makes_a_new_version(vault):
+    top, source = f"/{vault.name}", f"/{vault.name}-source"
+    locked = vault.put("f", b"same", Metadata={"key": "first"}, **LOCK)["VersionId"]
+    eggsctl(f"sync eggs:{top} eggs:{source}")
+    until(Path(f"mount{source}/f").exists)
+    os.setxattr(f"mount{source}/f", "user.key", b"second")
+    eggsctl(f"sync eggs:{source} eggs:{top}")
+    assert vault.head_object(Key="f")["Metadata"] == {"key": "second"}
+    assert vault.head_object(Key="f", VersionId=locked)["Metadata"] == {"key": "first"}
