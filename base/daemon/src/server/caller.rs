@@ -66,7 +66,7 @@ const NO_PASS: &str =
     "this cluster is closed, and the request has no valid pass: log in, or ask whoever runs the cluster";
 const TOO_MANY: &str = "too many requests at a time without a valid pass";
 const OTHER_NAME: &str = "this cluster is closed, and the request has no valid pass. The local user who runs the cluster \
-                          needs none, but must ask localhost, an IP address, or the advertised name";
+                          needs none, but must ask localhost, an IP address, or the advertised name, and use no proxy";
 
 /// Who has sent a request. In an open cluster that is anybody, and also if the request came through no port.
 pub fn caller_of(extensions: &Extensions) -> Caller {
@@ -259,7 +259,7 @@ impl Connection {
         };
         let is_misnamed = passed.is_none()
             && self.origin.is_local
-            && (is_of_other_site(request) || !is_asked_here(request, advertised));
+            && (is_of_other_site(request) || is_forwarded(request) || !is_asked_here(request, advertised));
         let caller = match passed {
             Some(caller) => caller,
             None if is_misnamed => Peer::new("unknown local program", Role::Stranger).caller,
@@ -370,6 +370,13 @@ fn asked<B>(request: &Request<B>) -> Option<&str> {
     request.uri().authority().map(Authority::as_str).or_else(in_header)
 }
 
+/// Whether a proxy says that it sends the request for somebody else. The user who runs the proxy is not that sender.
+fn is_forwarded<B>(request: &Request<B>) -> bool {
+    let is_mark =
+        |name: &str| name.starts_with("x-forwarded-") || ["forwarded", "via", "x-real-ip"].contains(&name);
+    request.headers().keys().any(|name| is_mark(name.as_str()))
+}
+
 /// Whether a browser says that a page of another site has sent the request. Programs send no such header.
 pub fn is_of_other_site<B>(request: &Request<B>) -> bool {
     let Some(origin) = request.headers().get(ORIGIN) else { return false };
@@ -434,6 +441,10 @@ mod tests {
                 .sign(&pass::key(&[3; 32]))
         };
         assert_eq!(role(None), Some(Role::Admin));
+        for mark in ["Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-IP"] {
+            let mut request = Request::builder().uri("/api/v1/status").header(mark, "x").body(()).unwrap();
+            assert!(connection.refuse(&mut request).is_some(), "{mark}");
+        }
         assert_eq!(role(Some(&pass(2, 9))), Some(Role::Reader));
         let (of_removed_user, ended) = (pass(1, 9), pass(2, 1));
         for invalid in ["none", "", &of_removed_user, &ended] {

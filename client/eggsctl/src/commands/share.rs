@@ -104,6 +104,11 @@ impl Share {
             local(link.expires_at),
             link.id
         ));
+        if eggs_proto::address::is_local(&address) {
+            warn(
+                "only this machine reaches that address. Run a tunnel to it as another user than the cluster's, or its visitors become admins",
+            );
+        }
         Ok(())
     }
 }
