@@ -151,11 +151,6 @@ pub(crate) fn entry(
         Op::DeletePin(op) if is_of_export(&op.name) || !is_any_admin => return None,
         // Every user could fill the list with these.
         Op::AddAccessKey(_) | Op::RemoveAccessKey(_) if !caller.may(Needs::ADMIN, has_secret) => return None,
-        Op::AddShareLink(_) | Op::RemoveShareLink(_)
-            if !caller.may(Needs::ADMIN, has_secret) && !caller.has_grant(Role::Admin) =>
-        {
-            return None;
-        }
         // A new entry would also make every place write the registry again.
         Op::ChangeBackups(op) if !is_audited(op) => return None,
         op => (operation_name(op), object(op)?),

@@ -199,6 +199,9 @@ impl Registry {
         if let Op::NoteChange(note) = &mut op {
             Box::pin(self.add_path(note)).await;
         }
+        if let Op::RemoveShareLink(op) = &mut op {
+            Box::pin(self.name_maker(op, &caller)).await?;
+        }
         if let Op::AllowLock(op) = &op {
             Box::pin(self.inner.directories.check_object_lock(InodeId(op.directory))).await?;
         }
@@ -254,7 +257,7 @@ impl Registry {
                 return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() });
             }
             Op::GetAccessKey(op) => self.access_key(op).await?,
-            Op::ListShareLinks(op) => self.list_share_links(op).await?,
+            Op::ListShareLinks(op) => Box::pin(self.managed_share_links(&op.user, &caller)).await?,
             Op::OpenShareLink(op) => self.open_share_link(op).await?,
             Op::PassOf(op) => Answer::Pass(Box::pin(self.pass(Claim::OfDaemon(op))).await?),
             Op::ReadRegistry(op) => Answer::RegistryRows(self.rows(op).await?),

@@ -2,7 +2,7 @@
 //!
 //! The cores decide. This file brings them what only shards know ([`directories`](crate::directories)).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -155,9 +155,16 @@ impl Registry {
             refusal => return Ok(refusal),
         };
         let wanted = BTreeSet::from_iter(all.areas.iter().map(|area| area.directory));
-        let marked = marked(&self.area_rows().await?);
-        let listed = self.directories().areas_of_all(wanted, marked).await;
+        let listed = self.areas_of_directories(wanted).await?;
         Ok(Answer::Grants(managed_grants(all, caller, &listed)))
+    }
+
+    pub(crate) async fn areas_of_directories(
+        &self,
+        wanted: BTreeSet<u64>,
+    ) -> Result<BTreeMap<u64, Vec<u64>>, pb::Error> {
+        let marked = marked(&self.area_rows().await?);
+        Ok(self.directories().areas_of_all(wanted, marked).await)
     }
 
     async fn area_rows(&self) -> Result<Vec<pb::Area>, pb::Error> {

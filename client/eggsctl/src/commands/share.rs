@@ -43,7 +43,7 @@ pub struct Share {
 
 #[derive(Debug, Subcommand)]
 enum ShareCommand {
-    /// List your links; for an admin of the cluster, all links
+    /// List your links, and those in the directories whose admin you are
     #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]

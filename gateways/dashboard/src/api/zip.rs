@@ -144,6 +144,22 @@ impl Zip {
         directory: InodeId,
         names: &[Bytes],
     ) -> Result<Zip> {
+        let zip = Zip::list_in(state, memory, view.clone(), directory, names).await?;
+        if !view.time().is_unset() {
+            return Ok(zip);
+        }
+        // Files may have moved during that listing. But it has made mounts send what they had queued, which one of an instant does not.
+        drop(zip);
+        Zip::list_in(state, memory, view.client().at(view.client().now()), directory, names).await
+    }
+
+    async fn list_in(
+        state: &Shared,
+        memory: &Arc<Semaphore>,
+        view: View,
+        directory: InodeId,
+        names: &[Bytes],
+    ) -> Result<Zip> {
         let view = view.with_whole_trees();
         let memory = Arc::clone(memory).try_acquire_many_owned(BUFFER_BYTES).map_err(|_| busy())?;
         let empty = Zip { view: view.clone(), downloads: state.api.downloads(), members: Vec::new(), memory };
@@ -190,6 +206,8 @@ impl Zip {
         let more = Arc::clone(self.memory.semaphore()).try_acquire_many_owned(bytes as u32);
         self.memory.merge(more.map_err(|_| busy())?);
         let Metadata { inode, size, mode, mtime, .. } = *metadata;
+        // An instant does not know the times of directories that have changed since.
+        let mtime = if mtime.is_unset() && inode.is_directory() { self.view.time() } else { mtime };
         self.members.push(Member { path, inode, size, mode, mtime });
         Ok(())
     }

@@ -93,5 +93,7 @@ fn utc(time: Time) -> String {
 
 /// A name as text of a page. It never stands in an attribute.
 fn shown(name: &[u8]) -> String {
-    escape(name).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    // These would reorder the letters, so that `txt.exe` reads as `exe.txt`.
+    let reorders = |letter| matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    escape(name).replace(reorders, "\u{fffd}").replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

@@ -91,6 +91,10 @@ impl Visit {
         if inode.is_symlink() || metadata.special_file().is_some() {
             return Err(missing());
         }
+        if inode.is_file() && metadata.size == 0 && self.view.time().is_unset() {
+            // A mount may still be writing it. No instant has such a file.
+            directory.at(self.view.client().now()).lookup(name).await?;
+        }
         Ok(inode)
     }
 
@@ -102,7 +106,7 @@ impl Visit {
         while entries.len() < PAGE_NAMES
             && let Some(more) = listing.next_page().await?
         {
-            entries.extend(more);
+            entries.extend(more.into_iter().filter(|entry| !listing.is_placeholder(entry.target)));
         }
         listing.check_whole()?;
         let next = entries.last().filter(|_| !listing.has_ended()).map(|last| last.name.clone());

@@ -174,3 +174,47 @@ fn a_link_shows_its_tree_and_nothing_else() {
     assert!([&now, &then, &file].iter().all(|link| !log.contains(link.token())), "{log}");
     up.stop();
 }
+
+#[test]
+fn the_admin_of_a_directory_sees_and_ends_its_links() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /team/sub /other");
+    put(&ctl, "/team/sub/evil\u{202e}txt.exe", "");
+    let [head, reader] = ["head", "reader"].map(|name| {
+        write_private(&folder.path().join(name), &ctl.add_user(name, "reader"));
+        ctl.with_login(folder.path().join(name))
+    });
+    ctl.ok("grant head /team admin");
+    let [inside, outside] = ["/team/sub", "/other"].map(|path| Link::new(&reader, path));
+    assert!(!inside.text("").contains('\u{202e}'));
+    let listed = head.ok("share ls").text();
+    assert!(listed.contains(&inside.id) && !listed.contains(&outside.id), "{listed}");
+    assert!(ctl.ok("events --audit").text().contains(&inside.id));
+    drop(head.run(["share", "rm", &outside.id]).code(1));
+    head.ok(&format!("share rm {}", inside.id));
+    assert_eq!([inside.get("").status, outside.get("").status], [404, 200]);
+}
+
+#[test]
+fn a_zip_has_a_moving_file_once() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let deep = format!("/top{}", "/d".repeat(30));
+    ctl.ok(&format!("mkdir -p {deep}"));
+    put(&ctl, "/top/f", "wanderer");
+    let link = Link::new(&ctl, "/top");
+    std::thread::scope(|scope| {
+        let mover = scope.spawn(|| {
+            for _ in 0..15 {
+                ctl.ok(&format!("mv /top/f {deep}"));
+                ctl.ok(&format!("mv {deep}/f /top"));
+            }
+        });
+        while !mover.is_finished() {
+            assert_eq!(link.text("?zip").matches("wanderer").count(), 1);
+        }
+    });
+}
