@@ -114,7 +114,9 @@ fn old_files_follow_from_one_drive_to_four_and_back_to_three() {
     let (mut up, ctl) = start(&data, &[drives[0].flag("0")]);
     up.process().wait_for("a word on it", TOO_LONG, |line| line.contains("one copy").then_some(()));
     assert_eq!(files.add_two(&ctl), "mirror1");
-    assert_eq!(can_lose(&ctl, "devices"), 0);
+    // With one drive, `status --wait` does not wait for the counts.
+    let counted = || ctl.run(["status", "--json"]).json()["can_lose"]["devices"].as_u64();
+    assert_eq!(until("the counts", TOO_LONG, counted), 0);
     up.stop();
 
     // Several directories on a drive are no more drives.
