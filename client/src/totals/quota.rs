@@ -323,7 +323,8 @@ impl Client {
     /// The quotas at and above a directory to which no walk has led. In a tree that is entered from the top, this costs one request.
     pub(crate) fn quotas_above(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<InodeId>>> {
         Box::pin(async move {
-            let (mut lineage, mut known) = (Lineage::of(directory), Vec::new());
+            let mut lineage = Lineage::of(directory);
+            let mut known = Vec::new();
             while let Some(here) = lineage.missing() {
                 if let Some(quotas) = self.shared.budgets.lock().above(here, self.shared.elapsed()) {
                     if here == directory {

@@ -344,7 +344,8 @@ mod tests {
             ("6 months", "6mo", "2026-07-16 16:38 (6 months ago)"),
             ("1y", "1y", "2026-01-15 02:00 (1 year ago)"),
         ] {
-            let (age, now) = (parse_duration(typed).unwrap(), Time(1_800_000_000_000_000_000));
+            let age = parse_duration(typed).unwrap();
+            let now = Time(1_800_000_000_000_000_000);
             assert_eq!(duration_text(age), printed);
             assert_eq!(in_words_at(now.saturating_sub(age), now, &TimeZone::UTC), said);
         }

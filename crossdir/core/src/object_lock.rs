@@ -20,7 +20,8 @@ pub fn questions(op: &Op) -> Vec<pb::AllowMove> {
             vec![leaves(op.target, (op.old_directory, &op.old_name), (op.new_directory, &op.new_name))]
         }
         Op::Exchange(op) => {
-            let (one, other) = ((op.directory, &op.name), (op.other_directory, &op.other_name));
+            let one = (op.directory, &op.name);
+            let other = (op.other_directory, &op.other_name);
             vec![leaves(op.target, one, other), leaves(op.other_target, other, one)]
         }
         Op::UndeleteInode(op) => {

@@ -114,7 +114,8 @@ impl Intake {
                 self.snapshots.increment(u64::from(last));
             }
         }
-        let (came, wall) = (Instant::now(), self.shared.clock.date());
+        let came = Instant::now();
+        let wall = self.shared.clock.date();
         let units = (bytes / ROOM_UNIT + 1).min(ROOM_UNITS);
         let units = u32::try_from(units).unwrap_or(u32::MAX);
         let room = Arc::clone(&self.room).acquire_many_owned(units).await;

@@ -84,7 +84,8 @@ mod tests {
         directory: InodeId,
         now: Duration,
     ) -> (Policies, usize) {
-        let (mut lineage, mut requests) = (Lineage::of(directory), 0);
+        let mut lineage = Lineage::of(directory);
+        let mut requests = 0;
         while let Some(missing) = known.add_to(&mut lineage, now) {
             let (own, parent) = tree[&missing].clone();
             lineage.add_with(&own, parent);
