@@ -182,6 +182,7 @@ fn backups(change: &BackupChange) -> String {
         BackupChange::RemoveBucket(_) => "the bucket of the backups, removed".to_owned(),
         BackupChange::Ask(_) => "a backup now".to_owned(),
         BackupChange::NoteNewer(_) => "a newer backup".to_owned(),
+        BackupChange::NoteSwept(_) => "the erasure of another line's blocks".to_owned(),
         BackupChange::HoldNs(_) => "the hold of a drill".to_owned(),
         BackupChange::DiscardNewer(_) => "giving up a newer backup".to_owned(),
         BackupChange::EndDrill(_) => "the result of a drill".to_owned(),

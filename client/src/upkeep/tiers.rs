@@ -212,7 +212,7 @@ impl Upkeep {
                 let of_block = ShardId(block.to_be_bytes()[0]);
                 if shard != Some(of_block) {
                     self.confirm(bucket, shard.replace(of_block), &mut suspects, &mut found).await?;
-                    known = self.objects_of_shard(of_block, bucket).await?;
+                    known = self.blocks_of_shard(of_block, bucket).await?;
                 }
                 if !known.contains(&block) && suspects.len() < SUSPECTS_MAX {
                     suspects.push((BlockId(block), object));
@@ -234,7 +234,7 @@ impl Upkeep {
         found: &mut (impl FnMut(pb::ListedObject) + Send),
     ) -> Result<()> {
         let Some(shard) = shard.filter(|_| !suspects.is_empty()) else { return Ok(()) };
-        let known = self.objects_of_shard(shard, bucket).await?;
+        let known = self.blocks_of_shard(shard, bucket).await?;
         suspects.retain(|(block, _)| !known.contains(&block.0));
         let expected = |(block, _): &(BlockId, _)| pb::ExpectedBlock {
             block_service: bucket.0,
@@ -276,21 +276,24 @@ impl Upkeep {
         reply.error.take().map_or(Ok(reply), |error| Err(unreachable(block_error_message(&error))))
     }
 
-    /// The garbage comes last, because blocks of files become garbage, and never the reverse.
-    async fn objects_of_shard(&self, shard: ShardId, bucket: BlockServiceId) -> Result<BTreeSet<u64>> {
+    /// The blocks that a shard has on a disk or bucket. The garbage comes last, because blocks of files become garbage, and never the reverse.
+    pub async fn blocks_of_shard(&self, shard: ShardId, service: BlockServiceId) -> Result<BTreeSet<u64>> {
         let (mut after, mut known) = (Some(InodeId::NULL), BTreeSet::new());
         while let Some(from) = after {
-            let page = self.files_of_service(shard, bucket.0, from, PAGE_ENTRIES_MAX).await?;
+            let page = self.files_of_service(shard, service.0, from, PAGE_ENTRIES_MAX).await?;
             after = page.files.last().filter(|_| page.more).map(|last| InodeId(last.file));
             for file in page.files {
                 let spans = if_found(self.spans_in_writing(InodeId(file.file)).await)?.unwrap_or_default();
-                known.extend(spans.iter().flat_map(Span::all_blocks).map(|block| block.block));
+                let blocks = spans.iter().flat_map(Span::all_blocks);
+                known
+                    .extend(blocks.filter(|block| block.block_service == service.0).map(|block| block.block));
             }
         }
         let mut list = pb::ListGarbage::default();
         loop {
             let page = self.garbage_of_shard(shard, list).await?;
-            known.extend(page.blocks.iter().map(|garbage| garbage.block));
+            let there = page.blocks.iter().filter(|garbage| garbage.block_service == service.0);
+            known.extend(there.map(|garbage| garbage.block));
             let Some(last) = page.blocks.last().filter(|_| page.more) else { return Ok(known) };
             list.after_file = last.file;
         }

@@ -1,6 +1,9 @@
 //! Erases the blocks that a cluster wrote after the backup from which this one was restored.
 //!
 //! A restore leaves their ids out (BK-4), so no file can have them. They stay while any backup of another line may name them.
+//!
+//! A cluster that ran from older metadata has used ids again, as a rule on other disks. Its blocks are those from before the restore that
+//! their shard does not know.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,13 +11,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_backup_core::{BackupError, Listing, Source as _, place};
 use eggs_proto::doubt::Destruction;
-use eggs_proto::{BlockId, BlockServiceId, flags, mac, pb};
+use eggs_proto::pb::change_backups::Change;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{BlockId, BlockServiceId, ShardId, flags, mac, pb};
 
 use crate::context::Context;
 
 /// The pause doubles while something is left. A bucket keeps the old backups for days.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// Blocks that are erased between two looks for a doubt.
+const BATCH: usize = 1000;
 
 /// Sweeps each disk and bucket once. Does not end.
 pub(super) async fn run(context: &Context) {
@@ -52,6 +59,8 @@ async fn sweep_all(context: &Context, swept: &mut BTreeSet<u64>) -> Result<(), B
     let rows = context.read_registry(pb::ReadRegistry::default()).await.map_err(BackupError::Source)?;
     let (buckets, disks): (Vec<_>, Vec<_>) =
         due(&map, swept).into_iter().partition(|info| flags::is_bucket(info.flags));
+    let is_due = !disks.is_empty() || !buckets.is_empty();
+    let has_rival_blocks = map.backup_settings.as_ref().is_some_and(|settings| settings.has_rival_blocks);
     // The backup of one disk names blocks on all of them, and in the buckets.
     for services in [disks, buckets] {
         for service in &services {
@@ -61,8 +70,15 @@ async fn sweep_all(context: &Context, swept: &mut BTreeSet<u64>) -> Result<(), B
         }
         for service in services {
             sweep(context, service, &rows.skipped_blocks).await.map_err(BackupError::Place)?;
+            if has_rival_blocks && !flags::is_bucket(service.flags) {
+                sweep_rival(context, service, &rows.skipped_blocks).await.map_err(BackupError::Place)?;
+            }
             swept.insert(service.id);
         }
+    }
+    if has_rival_blocks && is_due {
+        let op = Op::ChangeBackups(pb::ChangeBackups { change: Some(Change::NoteSwept(true)) });
+        context.registry.call(op).await.map_err(|error| BackupError::Source(error.to_string()))?;
     }
     Ok(())
 }
@@ -78,27 +94,74 @@ async fn sweep(
     service: &pb::BlockServiceInfo,
     skipped: &[pb::BlockIdRange],
 ) -> Result<(), String> {
+    let mut next = (!skipped.is_empty()).then(String::new);
+    while let Some(blocks) = next_page(context, service, skipped, &mut next).await? {
+        erase(context, service, &blocks).await?;
+    }
+    Ok(())
+}
+
+async fn sweep_rival(
+    context: &Context,
+    disk: &pb::BlockServiceInfo,
+    skipped: &[pb::BlockIdRange],
+) -> Result<(), String> {
+    for shard in ShardId::all() {
+        let start = BlockId::new(shard, 0).0;
+        let ends = skipped.iter().map(|range| range.start).filter(|end| end.to_be_bytes()[0] == shard.0);
+        let Some(end) = ends.max() else { continue };
+        let mut unknown = Vec::new();
+        let mut next = Some(String::new());
+        while let Some(blocks) =
+            next_page(context, disk, &[pb::BlockIdRange { start, end }], &mut next).await?
+        {
+            unknown.extend(blocks);
+        }
+        // A search can miss a block that goes to another file meanwhile. That happens only once.
+        for _ in 0..2 {
+            if !unknown.is_empty() {
+                let known = context.upkeep.blocks_of_shard(shard, BlockServiceId(disk.id)).await;
+                let known = known.map_err(|error| error.to_string())?;
+                unknown.retain(|block| !known.contains(block));
+            }
+        }
+        erase(context, disk, &unknown).await?;
+    }
+    Ok(())
+}
+
+/// Lists the blocks in `ranges` from the page `next` on, and advances that.
+async fn next_page(
+    context: &Context,
+    service: &pb::BlockServiceInfo,
+    ranges: &[pb::BlockIdRange],
+    next: &mut Option<String>,
+) -> Result<Option<Vec<u64>>, String> {
+    let Some(page) = next.take() else { return Ok(None) };
+    let listed = context.upkeep.list_blocks(BlockServiceId(service.id), ranges, page).await;
+    let listed = listed.map_err(|error| error.to_string())?;
+    *next = Some(listed.next_page).filter(|page| !page.is_empty());
+    let blocks = listed.objects.iter().filter_map(|object| u64::from_str_radix(&object.name, 16).ok());
+    Ok(Some(
+        blocks.filter(|block| ranges.iter().any(|range| (range.start..range.end).contains(block))).collect(),
+    ))
+}
+
+async fn erase(context: &Context, service: &pb::BlockServiceInfo, blocks: &[u64]) -> Result<(), String> {
     let id = BlockServiceId(service.id);
     let key: mac::Key = service.key[..].try_into().map_err(|_| format!("the key of {id} is not known"))?;
-    let request = |block: u64| {
+    let request = |&block: &u64| {
         let certificate = Bytes::copy_from_slice(&mac::erase_certificate(&key, id, BlockId(block)));
         pb::EraseBlock { block_service: id.0, block, certificate }
     };
-    let mut next = (!skipped.is_empty()).then(String::new);
-    while let Some(page) = next {
+    for batch in blocks.chunks(BATCH) {
         if let Some(doubt) = Destruction::Thinning.stopped_by(&context.map.get()) {
             return Err(doubt.to_string());
         }
-        let listed =
-            context.upkeep.list_blocks(id, skipped, page).await.map_err(|error| error.to_string())?;
-        let blocks = listed.objects.iter().filter_map(|object| u64::from_str_radix(&object.name, 16).ok());
-        let left =
-            blocks.filter(|block| skipped.iter().any(|range| (range.start..range.end).contains(block)));
-        for proof in context.upkeep.erase_blocks(left.map(request).collect()).await {
+        for proof in context.upkeep.erase_blocks(batch.iter().map(request).collect()).await {
             proof?;
             metrics::counter!("eggs_janitor_erased_blocks_total").increment(1);
         }
-        next = Some(listed.next_page).filter(|page| !page.is_empty());
     }
     Ok(())
 }

@@ -1183,6 +1183,9 @@ pub struct BackupSettings {
     /// The ids that restores have left out. Maps do not have them.
     #[prost(message, repeated, tag = "613")]
     pub skipped_blocks: ::prost::alloc::vec::Vec<BlockIdRange>,
+    /// Another line has given out the same block ids, and the disks may still have its blocks.
+    #[prost(bool, tag = "621")]
+    pub has_rival_blocks: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NewerBackup {
@@ -1237,7 +1240,7 @@ pub struct BackupDrill {
 /// Answers backup_settings. Needs an admin.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeBackups {
-    #[prost(oneof = "change_backups::Change", tags = "1, 2, 3, 4, 5, 610, 611")]
+    #[prost(oneof = "change_backups::Change", tags = "1, 2, 3, 4, 5, 610, 611, 621")]
     pub change: ::core::option::Option<change_backups::Change>,
 }
 /// Nested message and enum types in `ChangeBackups`.
@@ -1263,6 +1266,9 @@ pub mod change_backups {
         /// Level 5: gives up `newer`, unless its cut is after this one.
         #[prost(fixed64, tag = "611")]
         DiscardNewer(u64),
+        /// Level 5: clears `has_rival_blocks`.
+        #[prost(bool, tag = "621")]
+        NoteSwept(bool),
     }
 }
 /// What the chosen janitor reports.

@@ -198,6 +198,7 @@ fn new_settings(old: pb::BackupSettings, restored: &Restored) -> pb::BackupSetti
         superseded_until: restored.cut.0,
         is_read_only: restored.is_read_only,
         skipped_blocks: [&old.skipped_blocks[..], &restored.skipped_blocks].concat(),
+        has_rival_blocks: old.has_rival_blocks || restored.newer.is_some(),
         ..old
     }
 }

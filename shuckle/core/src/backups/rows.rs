@@ -157,14 +157,22 @@ fn user(value: &Bytes) -> Result<Option<Kept>, TableError> {
 }
 
 fn settings(value: &Bytes) -> Result<Option<Kept>, TableError> {
-    let pb::BackupSettings { bucket, restores, newer, superseded_until, skipped_blocks, .. } =
-        decode(value, "row of backups")?;
+    let pb::BackupSettings {
+        bucket,
+        restores,
+        newer,
+        superseded_until,
+        skipped_blocks,
+        has_rival_blocks,
+        ..
+    } = decode(value, "row of backups")?;
     let row = pb::BackupSettings {
         bucket,
         restores,
         newer,
         superseded_until,
         skipped_blocks,
+        has_rival_blocks,
         ..Default::default()
     };
     // The first request for a backup makes the row.

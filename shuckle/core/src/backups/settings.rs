@@ -40,7 +40,7 @@ fn check(view: &dyn Table, op: &pb::ChangeBackups) -> Result<(), Stop> {
             format!("a drill holds the backups for at most {}", words(HOLD_MAX))
         }
         None | Some(Change::RemoveBucket(false) | Change::Ask(false)) => "no change of backups".to_owned(),
-        Some(Change::NoteNewer(_) | Change::DiscardNewer(_)) => {
+        Some(Change::NoteNewer(_) | Change::DiscardNewer(_) | Change::NoteSwept(_)) => {
             return level::reached(view, LEVEL_DRIVES, "keeping newer backups is");
         }
         Some(_) => return Ok(()),
@@ -69,6 +69,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeBackups) -> Resul
         Some(Change::NoteNewer(newer)) if Time(newer.cut) > settings.known_until() => {
             doubts::note_loss(tx, now)?;
             settings.newer = Some(newer);
+            settings.has_rival_blocks = true;
             settings.unreviewed.iter_mut().for_each(|restore| restore.has_missed_newer = true);
         }
         Some(Change::DiscardNewer(seen)) => {
@@ -76,6 +77,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, now: Time, op: pb::ChangeBackups) -> Resul
                 settings.superseded_until = settings.superseded_until.max(newer.cut);
             }
         }
+        Some(Change::NoteSwept(_)) => settings.has_rival_blocks = false,
         Some(Change::NoteNewer(_)) | None => {}
     }
     tx.put(schema::BACKUPS, settings.encode_to_vec())?;

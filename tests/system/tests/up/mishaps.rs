@@ -147,6 +147,41 @@ fn newer_backups_and_their_blocks_stay_until_the_review() {
 }
 
 #[test]
+fn the_blocks_of_the_other_line_are_erased() {
+    const FILES: u64 = 5;
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let fill = |ctl: &Ctl, line: u64| (0..FILES).for_each(|file| put(ctl, &format!("/{file}"), line + file));
+    Up::start(&data).stop();
+    shell(&data, "cp -a shard ../image");
+    let up = Up::start(&data);
+    put(&up.ctl(), "/first", 0);
+    let reported = || Some(blocks(&up.ctl())).filter(|&blocks| blocks > 0);
+    up.ctl().back_up();
+    let of_one_file = until("the blocks are reported", TOO_LONG, reported);
+    fill(&up.ctl(), 10);
+    up.ctl().back_up();
+    up.stop();
+    // With the later clock, `up` starts as separate hosts do.
+    shell(&data, "cp shard/clock ../image; rm -r shard; mv ../image shard");
+    let up = Up::start(&data);
+    let ctl = up.ctl();
+    until("a doubt", TOO_LONG, || ctl.run(["status"]).text().contains("this cluster lacks").then_some(()));
+    fill(&ctl, 20);
+    ctl.back_up();
+    up.stop();
+    drop(ctl.restore(&default_disks(&data), &data, "--yes --line 2").code(0));
+    let up = Up::start(&data);
+    let ctl = up.ctl();
+    until("only the blocks of this line are left", TOO_LONG, || {
+        drop(ctl.run(["gc", "run", "--discard-newer"]).code(0));
+        (blocks(&ctl) == (FILES + 1) * of_one_file).then_some(())
+    });
+    assert!((0..FILES).all(|file| has(&ctl, &format!("/{file}"), 10 + file)));
+    ctl.ok("verify -r /");
+}
+
+#[test]
 fn what_destroys_says_when() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
