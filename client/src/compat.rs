@@ -11,17 +11,67 @@ use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
 
 use crate::error::{ClientError, Refusal, Result};
+use crate::internal::Internal;
+use crate::key_versions::{Bookmark, KeyVersion, Place, VersionId};
 use crate::names::by_path::Missing;
 use crate::types::{
     CreateOptions, Death, Made, MoreAttributes, NewAttributes, Options, Published, Replace, Resolved, Span,
 };
 use crate::upkeep::{BlockVerdict, Placement, Rewrite, Upkeep};
-use crate::{Client, ClientBuilder, Directory, FileReader, FileWriter, Login, MountReport, MountWarnings};
+use crate::{
+    Client, ClientBuilder, Directory, Dropped, FileReader, FileWriter, KeyPlace, KeyVersions, Login,
+    MountReport, MountWarnings, SomeVersions,
+};
 
 #[doc(hidden)]
 impl Client {
     pub fn connect(options: Options) -> BoxFuture<'static, Result<Client>> {
         ClientBuilder::from(options).connect()
+    }
+
+    pub fn key_versions(&self, place: &Place, name: &Bytes, after: Option<VersionId>) -> KeyVersions {
+        Internal(self).key_versions(&KeyPlace::of(self, place), name, after)
+    }
+
+    pub fn some_versions<'a>(
+        &'a self,
+        place: &'a Place,
+        name: &'a Bytes,
+        after: Bookmark,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<SomeVersions>> {
+        Box::pin(
+            async move { Internal(self).some_versions(&KeyPlace::of(self, place), name, after, limit).await },
+        )
+    }
+
+    pub fn find_version<'a>(
+        &'a self,
+        place: &'a Place,
+        name: &'a Bytes,
+        id: Option<VersionId>,
+    ) -> BoxFuture<'a, Result<Option<KeyVersion>>> {
+        Box::pin(async move { Internal(self).find_version(&KeyPlace::of(self, place), name, id).await })
+    }
+
+    pub fn drop_version<'a>(
+        &'a self,
+        place: &'a Place,
+        name: &'a Bytes,
+        id: VersionId,
+        expected: Option<InodeId>,
+    ) -> BoxFuture<'a, Result<Dropped>> {
+        Box::pin(
+            async move { Internal(self).drop_version(&KeyPlace::of(self, place), name, id, expected).await },
+        )
+    }
+
+    pub fn drop_hidden_versions<'a>(
+        &'a self,
+        place: &'a Place,
+        name: &'a Bytes,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { Internal(self).drop_hidden_versions(&KeyPlace::of(self, place), name).await })
     }
 
     pub async fn check_not_granted(&self, inode: InodeId, path: &str) -> Result<()> {

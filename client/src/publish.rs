@@ -52,7 +52,7 @@ pub struct Publication {
     pub not_read: Option<ClientError>,
     /// Why the old tree, or a part of it, is still there. The next call with the same staging path removes it.
     pub not_removed: Option<ClientError>,
-    /// Whether a directory with versioning was replaced. Its versions have gone along with it.
+    /// Whether a directory with versioning was replaced before all hosts were upgraded. Its versions have gone along with it.
     #[doc(hidden)]
     pub has_moved_versions: bool,
 }
@@ -87,7 +87,12 @@ impl Metadata {
     /// Whether [`Client::publish`] has put this in the place of `old`, or was about to.
     #[doc(hidden)]
     pub fn replaces(&self, old: InodeId) -> bool {
-        self.xattrs.iter().any(|(name, value)| name == REPLACES && *value == old.to_string())
+        self.predecessor() == Some(old)
+    }
+
+    pub(crate) fn predecessor(&self) -> Option<InodeId> {
+        let (_, note) = self.xattrs.iter().find(|(name, _)| name == REPLACES)?;
+        std::str::from_utf8(note).ok()?.parse().ok()
     }
 }
 
@@ -165,7 +170,8 @@ impl Client {
                     Err(error) => return Err(error.into()),
                     Ok(dropped) => {
                         let inode = new.inode;
-                        let has_moved_versions = old.as_ref().is_some_and(has_versioning);
+                        let has_moved_versions =
+                            old.as_ref().is_some_and(has_versioning) && !self.shared.map().has_level_drives;
                         let old = old.map(|old| old.inode);
                         let at = self.named_at(destination, inode).await;
                         let not_removed = match old.filter(|_| !becomes_version) {

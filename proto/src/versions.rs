@@ -4,7 +4,10 @@
 //! `eggsctl` all ask here.
 
 use crate::limits::POLICY_DELAY;
-use crate::pb::{Entry, Policies, VersionState, Versioning, VersioningChange};
+use crate::pb::{
+    DropVersion, Entry, Interval, KeyState, Policies, VersionEntry, VersionState, Versioning,
+    VersioningChange,
+};
 use crate::retention::{ALL_TIME, Lifetime};
 use crate::{InodeId, Time};
 
@@ -89,13 +92,14 @@ impl Versioning {
     }
 
     /// Whether a dead entry has become an old version at its death, and was not dropped since. A file must have lived at some instant at
-    /// which versioning was on.
+    /// which versioning was on. The former name of a directory counts too, since it leads to versions.
     pub fn has_kept(&self, entry: &Entry) -> bool {
         let state = entry.state();
-        if !entry.owned || !InodeId(entry.target).is_file() || state.is_dropped {
+        let owns_file = (entry.owned || entry.died_at == 0) && InodeId(entry.target).is_file();
+        if !(owns_file || entry.at_key().has_left) || entry.is_dropped() {
             return false;
         }
-        let life = entry.version_since().0..entry.died_at;
+        let life = entry.version_since().0..entry.version_until().0;
         let has_changed = self.changes.iter().any(|change| life.contains(change));
         state.is_marker || (!life.is_empty() && (has_changed || self.was_on_at(Time(life.start))))
     }
@@ -117,12 +121,68 @@ impl Entry {
         self.version.unwrap_or_default()
     }
 
+    pub fn at_key(&self) -> KeyState {
+        self.key_state.unwrap_or_default()
+    }
+
+    /// From when it became a version of its name to its death.
+    pub fn life(&self) -> Interval {
+        let since = Some(self.state().since).filter(|&since| since != 0).unwrap_or(self.created_at);
+        Interval { since, until: if self.died_at == 0 { u64::MAX } else { self.died_at } }
+    }
+
     /// When it became a version of its name. This orders the versions of a name.
     pub fn version_since(&self) -> Time {
-        match self.state().since {
-            0 => Time(self.created_at),
-            since => Time(since),
-        }
+        Time(self.part.unwrap_or(self.life()).since)
+    }
+
+    /// `Time::MAX` while its key leads to it.
+    pub fn version_until(&self) -> Time {
+        Time(self.part.unwrap_or(self.life()).until)
+    }
+
+    /// Whether it is history, but not a version any more.
+    pub fn is_dropped(&self) -> bool {
+        self.is_dropped_until(Time::MAX)
+    }
+
+    /// The same for what it was before `end`.
+    pub fn is_dropped_until(&self, end: Time) -> bool {
+        let since = self.version_since().0;
+        let until = self.version_until().min(end).0;
+        let covers = |dropped: &Interval| dropped.since <= since && until <= dropped.until;
+        self.state().is_dropped || self.dropped.iter().any(covers)
+    }
+}
+
+impl KeyState {
+    /// As rows store it.
+    pub fn if_set(self) -> Option<KeyState> {
+        (self != KeyState::default()).then_some(self)
+    }
+}
+
+impl Interval {
+    pub const ALWAYS: Interval = Interval { since: 0, until: u64::MAX };
+
+    pub fn is_empty(self) -> bool {
+        self.since >= self.until
+    }
+
+    pub fn lasts(self) -> bool {
+        self.until == u64::MAX
+    }
+
+    #[must_use]
+    pub fn within(self, other: Interval) -> Interval {
+        Interval { since: self.since.max(other.since), until: self.until.min(other.until) }
+    }
+}
+
+impl DropVersion {
+    /// The living entry that it unlinks.
+    pub fn unlinked(&self) -> Option<&VersionEntry> {
+        self.dropped.as_ref().filter(|dropped| dropped.died_at == 0 && self.part.is_none_or(Interval::lasts))
     }
 }
 
@@ -144,8 +204,10 @@ impl Versioned {
 
     /// Whether a dead entry is a version `now`. One that `noncurrent` has ended may still be history.
     pub fn shows(&self, entry: &Entry, now: Time) -> bool {
-        let is_due = entry.died_at.saturating_add(self.noncurrent_ns) <= now.0;
-        self.versioning.has_kept(entry) && (!is_due || entry.state().is_locked(now))
+        let is_due = entry.version_until().0.saturating_add(self.noncurrent_ns) <= now.0;
+        InodeId(entry.target).is_file()
+            && self.versioning.has_kept(entry)
+            && (!is_due || entry.state().is_locked(now))
     }
 }
 

@@ -192,7 +192,7 @@ pub struct DeadName {
     pub is_outside: bool,
     /// See [`is_replaced`].
     pub is_replaced: bool,
-    /// It has the object lock, if the entry owns its file.
+    /// It has the object lock.
     pub state: VersionState,
 }
 
@@ -287,8 +287,7 @@ impl Version {
             Need::LockedSnapshot => self.pins().find(|pin| pin.is_locked()).cloned().map(Reason::Snapshot),
             Need::Snapshot => self.pins().next().cloned().map(Reason::Snapshot),
             Need::InUse => self.in_use_until(destroyer).filter(|&until| until > now).map(Reason::InUse),
-            Need::ObjectLock => (self.name.owned && self.name.state.is_locked(now))
-                .then_some(Reason::ObjectLock(self.name.state)),
+            Need::ObjectLock => self.name.state.is_locked(now).then_some(Reason::ObjectLock(self.name.state)),
         })
     }
 

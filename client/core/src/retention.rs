@@ -70,6 +70,16 @@ pub struct Places {
     known: BTreeMap<InodeId, Option<DirectoryPlaces>>,
     /// What anchors go by. While it is unknown, they keep everything.
     pub longest: Option<Longest>,
+    /// Of the anchor that is judged next. Without them it keeps all versions, if the cluster has versioning anywhere.
+    pub link_places: Option<LinkPlaces>,
+}
+
+/// Where a file with hard links has or had names.
+#[derive(Debug, Clone)]
+pub struct LinkPlaces {
+    pub anchor: InodeId,
+    /// Each with the death of the last name there, or `Time::MAX`.
+    pub directories: BTreeMap<InodeId, Time>,
 }
 
 /// The most that some policies keep. The names of a file with hard links may be anywhere, so its old versions follow all policies.
@@ -77,6 +87,7 @@ pub struct Places {
 pub struct Longest {
     keep: u64,
     versions: u64,
+    pub has_versioning: bool,
 }
 
 impl Longest {
@@ -101,12 +112,17 @@ impl Longest {
                 .max()
                 .unwrap_or(0)
         };
-        Longest { keep: most(Inherited::Keep), versions: most(Inherited::Versions) }
+        let has_versioning = places.iter().any(|place| noncurrent::versioning(place).is_some());
+        Longest { keep: most(Inherited::Keep), versions: most(Inherited::Versions), has_versioning }
     }
 
     #[must_use]
     pub fn and(self, other: Longest) -> Longest {
-        Longest { keep: self.keep.max(other.keep), versions: self.versions.max(other.versions) }
+        Longest {
+            keep: self.keep.max(other.keep),
+            versions: self.versions.max(other.versions),
+            has_versioning: self.has_versioning || other.has_versioning,
+        }
     }
 }
 
@@ -225,14 +241,17 @@ impl Places {
         let says =
             |place: &Option<DirectoryPlaces>| place.as_ref().is_some_and(|place| place.retention.is_some());
         if directory.is_anchor() && !self.known.get(&directory).is_some_and(says) {
-            let all = Longest { keep: Inherited::Keep.unsaid(), versions: Inherited::Versions.unsaid() };
+            let all = Longest {
+                keep: Inherited::Keep.unsaid(),
+                versions: Inherited::Versions.unsaid(),
+                has_versioning: true,
+            };
             let (longest, said) =
                 (self.longest.unwrap_or(all), |value| vec![Said { value, left: Time::MAX, ends: Time::MAX }]);
             return Rule {
                 keep: said(longest.keep),
                 versions: said(longest.versions),
-                // A file with hard links is one version, which its link keeps.
-                noncurrent: Noncurrent::default(),
+                noncurrent: self.noncurrent_of_anchor(directory),
                 pins: pins.to_vec(),
                 grace_ns,
             };

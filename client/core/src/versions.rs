@@ -1,16 +1,19 @@
 //! The versions of a key, as S3 has them (ADR 0080).
 //!
-//! A key's entries are under its two names, in the directory of its path and in the removed directories that had this path. This file
+//! A key's entries are under its two names, in the directory of its path and in those that had this path before ([`Stay`]). This file
 //! turns them into a stack of versions. [`Reader`] does that page by page, and [`Planner`] decides how one of them is dropped.
 
 mod bookmark;
 mod plan;
 mod reader;
+mod source;
+mod stack;
+mod stay;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use eggs_proto::names::BESIDE;
@@ -20,6 +23,8 @@ use eggs_proto::{InodeId, Time, pb};
 pub use self::bookmark::Bookmark;
 pub use self::plan::{Dropping, Plan, Planner, deletion};
 pub use self::reader::Reader;
+use self::stack::Stack;
+pub use self::stay::Stay;
 
 /// How many removed directories of one path are searched for versions.
 pub const REMOVED_MAX: usize = 64;
@@ -30,6 +35,7 @@ const ID_DIGITS: usize = 16;
 pub enum VersionId {
     /// It got its name while versioning was not on. A key shows only the newest of these.
     Null,
+    /// Its file. If that was a version before, it is the instant at which this one began.
     Inode(InodeId),
     /// The implied delete marker above this file.
     Implied(InodeId),
@@ -87,14 +93,14 @@ pub struct KeyVersion {
 impl KeyVersion {
     /// Takes an entry that [`is_version`], as the latest of its key.
     pub fn of(versioned: Option<&Versioned>, directory: InodeId, entry: pb::Entry) -> KeyVersion {
-        let id = VersionId::of(versioned, InodeId(entry.target), entry.version_since());
+        let id = VersionId::of(versioned, number(&entry), entry.version_since());
         let kind = if entry.state().is_marker { Kind::Marker } else { Kind::File };
         KeyVersion { id, kind, is_latest: true, directory, entry }
     }
 
     pub fn since(&self) -> Time {
         match self.kind {
-            Kind::ImpliedMarker => Time(self.entry.died_at),
+            Kind::ImpliedMarker => self.entry.version_until(),
             Kind::File | Kind::Marker => self.entry.version_since(),
         }
     }
@@ -104,7 +110,7 @@ impl KeyVersion {
     }
 
     pub fn is_living(&self) -> bool {
-        self.entry.died_at == 0
+        self.entry.version_until() == Time::MAX
     }
 
     pub fn state(&self) -> pb::VersionState {
@@ -131,6 +137,11 @@ pub struct Place {
 }
 
 impl Place {
+    /// Of directories that were never moved.
+    pub fn stays(&self) -> Vec<Stay> {
+        self.directories().map(Stay::always).collect()
+    }
+
     /// Those whose dead maps may have versions.
     pub fn directories(&self) -> impl Iterator<Item = InodeId> + '_ {
         self.living.iter().chain(&self.removed).copied().filter(|_| self.versioned.is_some())
@@ -155,28 +166,30 @@ pub fn began_at(versioned: &Versioned) -> Time {
 
 /// Whether a living or dead entry is a version, unless a newer `null` hides it.
 pub fn is_version(versioned: Option<&Versioned>, entry: &pb::Entry, now: Time) -> bool {
-    if entry.died_at == 0 {
+    if entry.version_until() == Time::MAX {
         return InodeId(entry.target).is_file() && !entry.placeholder;
     }
-    versioned
-        .is_some_and(|versioned| Time(entry.died_at) >= began_at(versioned) && versioned.shows(entry, now))
+    versioned.is_some_and(|versioned| {
+        !entry.placeholder && entry.version_until() >= began_at(versioned) && versioned.shows(entry, now)
+    })
 }
 
-/// The versions of a key, newest first, from all its entries and their directories, in any order.
+/// The versions of a key, newest first, from all its entries and their directories, in any order. It does not follow hard links.
 pub fn versions_of(
     versioned: Option<&Versioned>,
     now: Time,
     mut entries: Vec<(InodeId, pb::Entry)>,
 ) -> Vec<KeyVersion> {
-    entries.retain(|(_, entry)| is_version(versioned, entry, now));
+    entries.retain(|(_, entry)| is_version(versioned, entry, now) || entry.is_dropped());
     entries.sort_by_key(|(_, entry)| Reverse(rank(entry)));
     // A file that died between two listings is in both.
     let mut seen = BTreeSet::new();
-    entries.retain(|(_, entry)| seen.insert(entry.target));
+    entries.retain(|(_, entry)| seen.insert(identity(entry)));
     let mut stack = Stack::default();
     for (directory, entry) in entries {
         stack.push(KeyVersion::of(versioned, directory, entry));
     }
+    stack.flush();
     let shown = stack.ready.into_iter().filter_map(|step| match step {
         Step::Version(version) => Some(version),
         _ => None,
@@ -186,35 +199,18 @@ pub fn versions_of(
 
 /// Orders entries, the newest last. If both names of a key lead to files, readers get that of the first name.
 fn rank(entry: &pb::Entry) -> impl Ord + use<> {
-    let is_living = entry.died_at == 0;
+    let is_living = entry.version_until() == Time::MAX;
     (is_living, is_living && !entry.name.ends_with(BESIDE), entry.version_since(), entry.died_at)
 }
 
-/// Takes the entries of a key, newest first, and says what they are to each other.
-#[derive(Debug, Default)]
-struct Stack {
-    has_top: bool,
-    has_null: bool,
-    ready: VecDeque<Step>,
+/// The same for the living and the dead entry of one version.
+fn identity(entry: &pb::Entry) -> (u64, Time) {
+    (entry.target, entry.version_since())
 }
 
-impl Stack {
-    fn push(&mut self, mut version: KeyVersion) {
-        version.is_latest = false;
-        let is_null = version.id == VersionId::Null;
-        if version.state().is_dropped || (is_null && self.has_null) {
-            self.ready.push_back(Step::Passed(version));
-            return;
-        }
-        if !self.has_top && version.kind == Kind::File && !version.is_living() {
-            let id = VersionId::Implied(InodeId(version.entry.target));
-            let marker = KeyVersion { id, kind: Kind::ImpliedMarker, is_latest: true, ..version.clone() };
-            self.ready.push_back(Step::Version(marker));
-        } else {
-            version.is_latest = !self.has_top;
-        }
-        self.has_top = true;
-        self.has_null |= is_null;
-        self.ready.push_back(Step::Version(version));
-    }
+/// What the id of a version is made of.
+fn number(entry: &pb::Entry) -> InodeId {
+    let since = entry.version_since().0;
+    let is_first = entry.at_key().arrived_at == 0 && since == entry.life().since;
+    InodeId(if is_first { entry.target } else { since })
 }

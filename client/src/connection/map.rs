@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use eggs_proto::limits::{BLOCK_SERVICES_MAX, CLASS_CLOUD, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{
+    BLOCK_SERVICES_MAX, CLASS_CLOUD, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS,
+};
 use eggs_proto::{BlockServiceId, flags, pb};
 
 use crate::connection::peer::Peer;
@@ -27,6 +29,8 @@ pub(crate) struct Map {
     pub has_level_placeholders: bool,
     /// The same for [`LEVEL_NEEDS`].
     pub has_level_needs: bool,
+    /// The same for [`LEVEL_DRIVES`].
+    pub has_level_drives: bool,
     /// Only a closed cluster has areas.
     pub is_closed: bool,
     /// Whether a bucket takes blocks.
@@ -75,6 +79,7 @@ impl Map {
             has_level_past,
             has_level_placeholders,
             has_level_needs: reply.level >= LEVEL_NEEDS,
+            has_level_drives: reply.level >= LEVEL_DRIVES,
             is_closed: reply.access.as_ref().is_some_and(|access| access.closed),
             has_bucket,
             has_cloud_on_disks,

@@ -170,6 +170,7 @@ pub(crate) struct EdenFile {
     /// Reserved places whose LinkEden has not brought a name. It may still have been accepted.
     attempt: Option<reserved::Attempt>,
     pub fence: Option<Fence>,
+    pub new_version: Option<pb::NewVersion>,
     /// The file and its cookie, once it exists on the cluster.
     begun: Option<(InodeId, u64, Unpublished)>,
 }
@@ -209,6 +210,7 @@ impl EdenFile {
             may_be_linked: false,
             attempt: None,
             fence: None,
+            new_version: None,
             begun: None,
         }
     }
@@ -400,6 +402,7 @@ impl EdenFile {
     /// What LinkEden says of the name and of the whole file.
     fn naming(&self, name: &Bytes, replace: Replace, expected: u64) -> pb::LinkEden {
         pb::LinkEden {
+            new_version: self.new_version,
             directory: self.directory.0,
             name: name.clone(),
             replace: replace.to_wire(),

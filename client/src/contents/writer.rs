@@ -24,6 +24,7 @@ use crate::contents::eden::{EdenFile, Prepared, Spare};
 use crate::contents::local_file::{Found, blocking, read_span};
 use crate::contents::writer::compose::Composer;
 use crate::error::{ClientError, Result};
+use crate::internal::Internal;
 use crate::names::by_path::{check_name, file_attributes, link_reply, optional};
 use crate::names::more_attributes::More;
 use crate::totals::quota::Claim;
@@ -485,4 +486,12 @@ pub(crate) fn published(result: pb::WriteResult, sum: Crc, what: &str) -> Result
     let (reply, _) = link_reply(result, &what)?;
     let (inode, created_at) = (InodeId(reply.inode), Time(reply.created_at));
     Ok(Published { inode, size: sum.length, crc: sum.value, created_at, replaced: optional(reply.replaced) })
+}
+
+impl Internal<'_> {
+    /// Has a file published with this state in one step. Returns false if the cluster cannot do that yet.
+    pub fn set_new_version(self, writer: &mut FileWriter, new: pb::NewVersion) -> bool {
+        writer.eden.new_version = self.0.shared.map().has_level_drives.then_some(new);
+        writer.eden.new_version.is_some()
+    }
 }

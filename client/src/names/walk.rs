@@ -64,6 +64,7 @@ pub(crate) struct Walked {
     pub directory: InodeId,
     pub created_at: Time,
     pub version: Option<pb::VersionState>,
+    pub key_state: Option<pb::KeyState>,
     /// The latest `created_at` of all edges on the way.
     pub named_at: Time,
     pub attributes: Option<pb::Attributes>,
@@ -262,6 +263,7 @@ impl Client {
             if step > 0 {
                 (walked.directory, walked.created_at) = (InodeId(reply.directory), Time(reply.created_at));
                 walked.version = reply.version;
+                walked.key_state = reply.key_state;
                 walked.named_at = walked.named_at.max(Time(reply.created_at.max(reply.moved_at)));
             }
             walked.policies = policy::inherit(reply.policies.unwrap_or_default(), &walked.policies);

@@ -29,6 +29,8 @@ pub struct Reached {
     pub areas: Vec<u64>,
     /// The last edge, if it leads to a file. For a hard link, its target is the link.
     pub entry: Option<pb::Entry>,
+    /// Of the last edge, as in [`pb::KeyState`].
+    pub(crate) arrived_at: u64,
     /// The spans of `inode`, if they were asked for.
     pub(crate) opened: Option<(pb::Opened, String)>,
 }
@@ -84,10 +86,12 @@ impl DirectoryView {
                 target: walked.target().0,
                 created_at: walked.created_at.0,
                 version: walked.version,
+                key_state: walked.key_state,
                 ..pb::Entry::default()
             });
+            let arrived_at = walked.key_state.unwrap_or_default().arrived_at;
             let opened = (opens && inode.is_file() && metadata.is_some()).then(|| (walked.opened(), what));
-            Ok(Reached { depth, directory, inode, named_at, metadata, areas, entry, opened })
+            Ok(Reached { depth, directory, inode, named_at, metadata, areas, entry, arrived_at, opened })
         })
     }
 }

@@ -1,17 +1,19 @@
 //! Deletes keys under versioning: puts delete markers on top, and drops single versions. The core's [`Planner`] decides how.
 
 use bytes::Bytes;
-use eggs_client_core::versions::{Dropping, KeyVersion, Place, Plan, Planner, Step, VersionId, deletion};
+use eggs_client_core::versions::{Dropping, KeyVersion, Plan, Planner, Step, VersionId, deletion};
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::names::other_of_key;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, ShardError, Time, pb};
 use futures_util::future::BoxFuture;
 
+use super::key_place::KeyPlace;
 use crate::connection::link_count::mark;
 use crate::error::{ClientError, Refusal, Result};
+use crate::internal::Internal;
 use crate::names::by_path::{done_at, is_changed, link_reply};
-use crate::types::{Death, NewAttributes};
+use crate::types::{Death, MoreAttributes, NewAttributes, Replace};
 use crate::{Client, Directory};
 
 /// How often a drop is planned again because another client has changed the key. Each time, that client has made progress.
@@ -132,7 +134,7 @@ impl Directory {
     }
 }
 
-impl Client {
+impl<'a> Internal<'a> {
     /// Ends one version of the key with the first name `name`. If it was the latest, the file below it comes back. History stays as it is.
     ///
     /// The id `null` passes from one file to the next. With `expected`, a version whose entry has another target counts as missing.
@@ -140,28 +142,33 @@ impl Client {
     /// # Errors
     /// `PermissionDenied`: the version is locked. `Exists`: it is an implied marker, and its file cannot come back. `NotFound` and
     /// `Changed`: other clients have removed the directory, or keep changing the key.
-    #[doc(hidden)]
-    pub fn drop_version<'a>(
-        &'a self,
-        place: &'a Place,
+    pub fn drop_version(
+        self,
+        place: &'a KeyPlace,
         name: &'a Bytes,
         id: VersionId,
         expected: Option<InodeId>,
     ) -> BoxFuture<'a, Result<Dropped>> {
         Box::pin(async move {
-            if place.versioned.is_none() {
-                return self.drop_only_version(place, name, id, expected).await;
+            if place.place.versioned.is_none() {
+                return self.0.drop_only_version(place, name, id, expected).await;
             }
             let what = String::from_utf8_lossy(name).into_owned();
+            let mut place = place.clone();
+            match place.claim_unversioned_times().await {
+                Err(error) if error.refusal().is_some() => {}
+                claimed => claimed?,
+            }
             for _ in 0..TRIES_MAX {
-                let plan = match self.plan_drop(place, name, id).await? {
+                let (plan, left) = place.plan_drop(name, id).await?;
+                let plan = match plan {
                     Plan::Missing => return Ok(Dropped::Missing),
                     Plan::NeedsDirectory(version) => return Ok(Dropped::NeedsDirectory(version.directory)),
                     Plan::Blocked => return Err(ClientError::of(ShardError::Exists, &what)),
                     Plan::Drop(plan) if is_expected(&plan.version, expected) => plan,
                     Plan::Drop(_) => return Ok(Dropped::Missing),
                 };
-                match self.carry_out(&plan, &what).await {
+                match self.0.carry_out(&plan, left.as_ref(), &what).await {
                     Ok(()) if plan.is_partial => {}
                     Ok(()) => return Ok(Dropped::Done(Box::new(plan.version))),
                     Err(error) if matches!(error.refusal(), Some(Refusal::Changed | Refusal::NotOwned)) => {}
@@ -173,12 +180,7 @@ impl Client {
     }
 
     /// Drops the `null` versions of a key that a newer one hides, so that their space returns.
-    #[doc(hidden)]
-    pub fn drop_hidden_versions<'a>(
-        &'a self,
-        place: &'a Place,
-        name: &'a Bytes,
-    ) -> BoxFuture<'a, Result<()>> {
+    pub fn drop_hidden_versions(self, place: &'a KeyPlace, name: &'a Bytes) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let mut versions = self.key_versions(place, name, None);
             let mut planner = Planner::new(VersionId::Null);
@@ -192,7 +194,7 @@ impl Client {
             }
             let what = String::from_utf8_lossy(name).into_owned();
             for op in planner.drop_hidden(&versions.reader) {
-                let sent = self.send_drop(&op, &what).await;
+                let sent = self.0.send_drop(&op, &what).await;
                 // The client that has changed the key drops it.
                 if !is_changed(&sent) {
                     sent?;
@@ -201,16 +203,31 @@ impl Client {
             Ok(())
         })
     }
+}
 
+impl KeyPlace {
+    /// A version that another client brings back meanwhile may be missed, so a miss can take a second look.
+    async fn plan_drop(&self, name: &Bytes, id: VersionId) -> Result<(Plan, Option<KeyVersion>)> {
+        let mut versions = self.versions_up_to(name, id);
+        match versions.plan(id).await? {
+            (Plan::Missing, _) if versions.reader.has_met_departed() => {
+                self.with_revived().await?.versions_up_to(name, id).plan(id).await
+            }
+            planned => Ok(planned),
+        }
+    }
+}
+
+impl Client {
     /// Without versioning, nothing comes back.
     async fn drop_only_version(
         &self,
-        place: &Place,
+        place: &KeyPlace,
         name: &Bytes,
         id: VersionId,
         expected: Option<InodeId>,
     ) -> Result<Dropped> {
-        let found = self.find_version(place, name, Some(id)).await?;
+        let found = Internal(self).find_version(place, name, Some(id)).await?;
         let Some(version) = found.filter(|version| is_expected(version, expected)) else {
             return Ok(Dropped::Missing);
         };
@@ -219,19 +236,27 @@ impl Client {
         Ok(Dropped::Done(Box::new(version)))
     }
 
-    /// A version that another client brings back meanwhile may be missed, so a miss can take a second look.
-    async fn plan_drop(&self, place: &Place, name: &Bytes, id: VersionId) -> Result<Plan> {
-        let mut versions = self.versions_up_to(place, name, id);
-        match versions.plan(id).await? {
-            Plan::Missing if versions.reader.has_met_departed() => {
-                let place = self.with_revived(place).await?;
-                self.versions_up_to(&place, name, id).plan(id).await
-            }
-            plan => Ok(plan),
-        }
+    /// Gives the key a copy of a version whose file cannot come back.
+    async fn stand_in(&self, version: &KeyVersion, directory: InodeId, name: &Bytes) -> Result<()> {
+        let directory = self.directory_inode(directory).await?;
+        let source = self.open_version(version).await?;
+        let file = source.metadata();
+        let attributes =
+            NewAttributes { mode: file.mode, uid: file.uid, gid: file.gid, mtime: Some(file.mtime.0) };
+        let more = MoreAttributes { xattrs: file.xattrs.clone(), ..MoreAttributes::default() };
+        let new =
+            directory.make(name).replace(Replace::Refuse).attributes(Some(attributes)).more_attributes(more);
+        let mut writer = new.size_hint(source.size()).writer().await?;
+        Internal(self).set_new_version(
+            &mut writer,
+            pb::NewVersion { stands_for: version.since().0, ..Default::default() },
+        );
+        writer.write_range(&source, 0..source.size(), &mut drop).await?;
+        writer.finish().await.map(drop)
     }
 
-    async fn carry_out(&self, plan: &Dropping, what: &str) -> Result<()> {
+    /// `left` is the newest version that stays.
+    async fn carry_out(&self, plan: &Dropping, left: Option<&KeyVersion>, what: &str) -> Result<()> {
         let mut is_dropped = false;
         let sent = async {
             for op in &plan.ops {
@@ -239,6 +264,9 @@ impl Client {
                 is_dropped |= op.dropped == Some(plan.version.to_wire());
             }
             let Some(op) = &plan.undelete else { return Ok(()) };
+            if let Some(left) = left.filter(|_| self.shared.map().has_level_drives) {
+                return Box::pin(self.stand_in(left, InodeId(op.new_directory), &op.new_name)).await;
+            }
             let death = Death {
                 directory: InodeId(op.directory),
                 name: op.name.clone(),
@@ -258,7 +286,7 @@ impl Client {
 
     /// Deleting a file works however full its tree is. If a quota has no room for the version below, that stays under an implied marker.
     async fn drop_within_quota(&self, op: &pb::DropVersion, what: &str) -> Result<()> {
-        let unlinks = op.dropped.as_ref().is_some_and(|dropped| dropped.died_at == 0);
+        let unlinks = op.unlinked().is_some();
         match self.send_drop(op, what).await {
             Err(error) if unlinks && error.is_over_quota() => {
                 self.send_drop(&pb::DropVersion { revive_as: Bytes::new(), ..op.clone() }, what).await
@@ -271,7 +299,7 @@ impl Client {
         let directory = InodeId(op.directory);
         let result = self.shared.write_one(directory, write_op::Op::DropVersion(op.clone())).await?;
         let at = done_at(result, &what)?;
-        let unlinked = op.dropped.iter().filter(|dropped| dropped.died_at == 0);
+        let unlinked = op.unlinked().into_iter();
         let revived = op.newest.iter().filter(|_| !op.revive_as.is_empty());
         let mut marks = Vec::from_iter(unlinked.map(|entry| mark(entry.target, false, at.0)));
         marks.extend(revived.map(|entry| mark(entry.target, true, at.0)));

@@ -1,14 +1,20 @@
-//! Finds the directories of a path that may have versions of keys: the living one, and those that were removed.
+//! Finds the directories of a path that may have versions of keys: the living one, and those that were removed, moved away or replaced.
+//!
+//! A bucket, or another directory whose versioning is its own, takes its versions along when it is moved. Only `publish` leaves them.
 
 use bytes::Bytes;
-use eggs_client_core::versions::{Place, REMOVED_MAX, began_at};
-use eggs_proto::{InodeId, Time};
+use eggs_client_core::versions::{Place, REMOVED_MAX, Stay, Versioned, began_at};
+use eggs_proto::pb::Interval;
+use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::{BoxFuture, OptionFuture, try_join, try_join_all};
 
 use crate::error::{Result, if_found};
+use crate::internal::Internal;
 use crate::names::changed::SomeNames;
+use crate::names::locked_keys::has_object_lock;
 use crate::types::{Death, ListOptions};
-use crate::{Client, Directory};
+use crate::upkeep::Upkeep;
+use crate::{Client, Directory, Reached};
 
 /// Pages of the deaths of a name that are searched for directories. A file may have died a million times under that name.
 const PAGES_MAX: usize = 64;
@@ -19,9 +25,20 @@ pub struct KeyPlace {
     /// Without a living directory, it has the versioning of the nearest one above.
     pub place: Place,
     pub living: Option<Directory>,
-    client: Client,
-    /// The removed directories of each name of the path.
+    pub(super) client: Client,
+    /// Empty without versioning.
+    pub(super) stays: Vec<Stay>,
+    /// The former directories of each name of the path.
     deaths: Vec<Vec<Death>>,
+    /// The names under which directories were moved to the path, or to one above it.
+    arrivals: Vec<Arrival>,
+}
+
+#[derive(Debug, Clone)]
+struct Arrival {
+    at: u64,
+    parent: InodeId,
+    name: Bytes,
 }
 
 impl Directory {
@@ -29,12 +46,7 @@ impl Directory {
     #[doc(hidden)]
     pub fn key_place<'a>(&'a self, names: &'a [Bytes]) -> BoxFuture<'a, Result<KeyPlace>> {
         Box::pin(async move {
-            let mut found = KeyPlace {
-                place: Place { versioned: self.versioned(), living: Some(self.inode), removed: Vec::new() },
-                living: Some(self.clone()),
-                client: self.client.clone(),
-                deaths: Vec::new(),
-            };
+            let mut found = KeyPlace::of_directory(self);
             for name in names {
                 found = found.below(name).await?;
             }
@@ -47,27 +59,107 @@ impl Directory {
     pub fn removed_directories<'a>(&'a self, name: &'a Bytes) -> BoxFuture<'a, Result<Vec<Death>>> {
         Box::pin(async move {
             let Some(versioned) = self.versioned() else { return Ok(Vec::new()) };
-            removed_in(&self.client, self.inode, name, began_at(&versioned)).await
+            let entries = dead_directories(&self.client, self.inode, name, began_at(&versioned)).await?;
+            Ok(entries.iter().filter(|entry| entry.owned).map(|entry| death(self.inode, entry)).collect())
         })
     }
 }
 
+impl<'a> Internal<'a> {
+    /// The place of a path below `root`, whose first name is that of a bucket.
+    pub fn key_place(self, root: &'a Directory, names: &'a [Bytes]) -> BoxFuture<'a, Result<KeyPlace>> {
+        Box::pin(async move {
+            let mut found = KeyPlace::of_directory(root);
+            let Some((bucket, below)) = names.split_first() else { return Ok(found) };
+            let plain = KeyPlace { stays: Vec::new(), ..found.clone() }.below(bucket).await?;
+            found = if plain.living.is_some() { plain } else { found.below(bucket).await? };
+            for name in below {
+                found = found.below(name).await?;
+            }
+            Ok(found)
+        })
+    }
+
+    pub fn stays(self, place: &KeyPlace) -> &[Stay] {
+        &place.stays
+    }
+}
+
 impl KeyPlace {
+    /// For directories that were never moved.
+    pub(crate) fn of(client: &Client, place: &Place) -> KeyPlace {
+        KeyPlace {
+            place: place.clone(),
+            living: None,
+            client: client.clone(),
+            stays: place.stays(),
+            deaths: Vec::new(),
+            arrivals: Vec::new(),
+        }
+    }
+
+    fn of_directory(directory: &Directory) -> KeyPlace {
+        let place =
+            Place { versioned: directory.versioned(), living: Some(directory.inode), removed: Vec::new() };
+        KeyPlace { living: Some(directory.clone()), ..KeyPlace::of(&directory.client, &place) }
+    }
+
     /// The place of the path that is longer by `name`.
     pub fn below<'a>(&'a self, name: &'a Bytes) -> BoxFuture<'a, Result<KeyPlace>> {
         Box::pin(async move {
-            let (living, deaths) = try_join(self.living_below(name), self.removed_below(name)).await?;
-            let versioned =
-                living.as_ref().map_or_else(|| self.place.versioned.clone(), Directory::versioned);
-            let mut place =
-                Place { versioned, living: living.as_ref().map(Directory::inode), removed: Vec::new() };
-            // A directory that is removed or undeleted just now may be in both answers.
-            place
-                .removed
-                .extend(deaths.iter().map(|death| death.target).filter(|&it| Some(it) != place.living));
-            let deaths = self.deaths.iter().cloned().chain([deaths]).collect();
-            Ok(KeyPlace { place, living, client: self.client.clone(), deaths })
+            let (reached, former) = try_join(self.living_below(name), self.former_below(name)).await?;
+            let mut found = KeyPlace { living: None, stays: Vec::new(), ..self.clone() };
+            found.place = Place { versioned: self.place.versioned.clone(), ..Place::default() };
+            let arrival = |parent, at| (at != 0).then(|| Arrival { at, parent, name: name.clone() });
+            if let Some((parent, reached)) = self.place.living.zip(reached) {
+                found.stays = self.stays_of_living(parent, name, &reached).await?;
+                found.arrivals.extend(arrival(parent, reached.arrived_at));
+                found.place.versioned = reached.directory.versioned();
+                found.place.living = Some(reached.inode);
+                found.living = Some(reached.directory);
+            }
+            let mut deaths = Vec::new();
+            for Former { parent, entry, stay } in former {
+                // A directory that is removed or undeleted just now may be in both answers.
+                let is_known = |known: &Stay| {
+                    known.directory == stay.directory && !known.time.within(stay.time).is_empty()
+                };
+                if !found.stays.iter().any(is_known) {
+                    found.stays.push(stay);
+                    found.place.removed.extend(stay.time.lasts().then_some(stay.directory));
+                    found.arrivals.extend(arrival(parent, entry.at_key().arrived_at));
+                    deaths.push(death(parent, &entry));
+                }
+            }
+            found.deaths.push(deaths);
+            Ok(found)
         })
+    }
+
+    /// Lets stays claim the time before they came, if they came from where no key showed their files.
+    pub(super) async fn claim_unversioned_times(&mut self) -> Result<()> {
+        let upkeep = Upkeep::new(&self.client);
+        for Arrival { at, parent, name } in &self.arrivals {
+            // An earlier arrival on the path may limit the same stays.
+            let earlier =
+                self.arrivals.iter().map(|other| other.at).filter(|other| other < at).max().unwrap_or(0);
+            if self.stays.iter().all(|stay| stay.claim.since != *at) {
+                continue;
+            }
+            let entries = directories_named(&self.client, *parent, name, Time(*at)).await?;
+            let Some(entry) = entries.iter().find(|entry| entry.created_at == *at) else { continue };
+            let Some(from) = entry.came_from.as_ref().map(|from| InodeId(from.directory)) else { continue };
+            if Versioned::of(&self.client.policies_of_history(from).await?).is_some() {
+                continue;
+            }
+            let older = upkeep.older_entry(entry).await?;
+            let since = older.map_or(0, |(_, older)| older.at_key().arrived_at).max(earlier);
+            self.stays
+                .iter_mut()
+                .filter(|stay| stay.claim.since == *at)
+                .for_each(|stay| stay.claim.since = since);
+        }
+        Ok(())
     }
 
     /// The directories to undelete so that `directory` lives again, the top first. Each has the index of its name in the path.
@@ -82,42 +174,160 @@ impl KeyPlace {
         way
     }
 
-    async fn living_below(&self, name: &Bytes) -> Result<Option<Directory>> {
+    async fn living_below(&self, name: &Bytes) -> Result<Option<Reached>> {
         let view = self.living.as_ref().map(|living| living.at(Time::ZERO));
         let reached =
             OptionFuture::from(view.as_ref().map(|view| view.reach(vec![name.clone()], false))).await;
         let reached = if_found(reached.transpose())?.flatten();
-        Ok(reached.filter(|reached| reached.depth == 1).map(|reached| reached.directory))
+        Ok(reached.filter(|reached| reached.depth == 1))
     }
 
-    async fn removed_below(&self, name: &Bytes) -> Result<Vec<Death>> {
-        let since = self.place.versioned.as_ref().map_or(Time::MAX, began_at);
-        let searches = self.place.directories().map(|above| removed_in(&self.client, above, name, since));
-        let mut deaths = try_join_all(Vec::from_iter(searches)).await?.concat();
-        deaths.sort_by_key(|death| std::cmp::Reverse(death.died_at));
-        deaths.truncate(REMOVED_MAX);
-        Ok(deaths)
+    /// The stay of the living directory below this place, and those of its predecessors if it is the top of its versioning.
+    async fn stays_of_living(&self, parent: InodeId, name: &Bytes, reached: &Reached) -> Result<Vec<Stay>> {
+        let Some(versioned) = reached.directory.versioned() else { return Ok(Vec::new()) };
+        let own = reached.metadata.as_ref().and_then(|found| found.policies.as_ref()).and_then(Versioned::of);
+        let above = self.stays.iter().find(|stay| stay.directory == parent && stay.time.lasts());
+        if let Some(above) = above.filter(|_| own.is_none()) {
+            let key_state = Some(pb::KeyState { arrived_at: reached.arrived_at, ..Default::default() });
+            return Ok(Vec::from_iter(above.below(&pb::Entry {
+                target: reached.inode.0,
+                key_state,
+                ..Default::default()
+            })));
+        }
+        let mut stays = vec![Stay::always(reached.inode)];
+        let replaced = reached.metadata.as_ref().and_then(crate::Metadata::predecessor);
+        if reached.arrived_at < began_at(&versioned).0 || replaced.is_none() {
+            return Ok(stays);
+        }
+        let predecessors = predecessors(&self.client, parent, name, began_at(&versioned)).await?;
+        // Any writer can forge the note, but not the entries.
+        if predecessors.first().map(|first| InodeId(first.target)) != replaced {
+            return Ok(stays);
+        }
+        for entry in predecessors {
+            let mut stay = Stay::always(InodeId(entry.target));
+            stay.time.until = entry.died_at;
+            stays.iter_mut().rev().take(1).for_each(|next| next.time.since = entry.died_at);
+            stays.push(stay);
+        }
+        if has_object_lock(reached.directory.policies()) {
+            stays[0].time = Interval::ALWAYS;
+        }
+        // A tree that was published twice has versions in both times.
+        let all = stays.clone();
+        let is_twice = |stay: &Stay| all.iter().filter(|other| other.directory == stay.directory).count() > 1;
+        stays.iter_mut().filter(|stay| is_twice(stay)).for_each(|stay| stay.claim = stay.time);
+        Ok(stays)
+    }
+
+    /// The directories that had the name in one of this place, the last first.
+    async fn former_below(&self, name: &Bytes) -> Result<Vec<Former>> {
+        let began = self.place.versioned.as_ref().map_or(Time::MAX, began_at);
+        let search = |above: Stay| async move {
+            let parent = above.directory;
+            let since = began.max(Time(above.time.since));
+            let entries = match above.time.lasts() {
+                true => dead_directories(&self.client, parent, name, since).await?,
+                false => directories_named(&self.client, parent, name, since).await?,
+            };
+            let former = |entry| Some(Former { parent, stay: above.below(&entry)?, entry });
+            Result::Ok(Vec::from_iter(entries.into_iter().filter_map(former)))
+        };
+        let searches = Vec::from_iter(self.stays.iter().copied().map(search));
+        let mut former = Vec::from_iter(try_join_all(searches).await?.into_iter().flatten());
+        former.sort_by_key(|former| std::cmp::Reverse(former.entry.life().within(former.stay.time).until));
+        former.truncate(REMOVED_MAX);
+        Ok(former)
     }
 }
 
-async fn removed_in(client: &Client, directory: InodeId, name: &Bytes, since: Time) -> Result<Vec<Death>> {
-    let options = ListOptions { dead: true, since, ..ListOptions::default() };
-    let only = SomeNames::new([name.clone()].into());
-    let mut listing =
-        client.list_inode(directory, options).only(Some(only)).newest_first().without_asking_about_moves();
-    let mut deaths = Vec::new();
+/// A directory that had a path.
+struct Former {
+    parent: InodeId,
+    entry: pb::Entry,
+    stay: Stay,
+}
+
+fn death(directory: InodeId, entry: &pb::Entry) -> Death {
+    Death {
+        directory,
+        name: entry.name.clone(),
+        target: InodeId(entry.target),
+        created_at: Time(entry.created_at),
+        died_at: Time(entry.died_at),
+        owned: entry.owned,
+    }
+}
+
+/// The dead entries of the directory that a living one has replaced by an exchange, of the one that this has replaced, and so on. Each may
+/// have been renamed in between.
+async fn predecessors(client: &Client, parent: InodeId, name: &Bytes, since: Time) -> Result<Vec<pb::Entry>> {
+    let mut entries = directories_named(client, parent, name, since).await?;
+    let mut next = entries.first().filter(|entry| entry.died_at == 0).cloned();
+    let mut found = Vec::new();
+    for _ in 0..REMOVED_MAX {
+        let Some(entry) = next.filter(|entry| entry.at_key().arrived_at != 0) else { break };
+        let gave_way = |old: &&pb::Entry| old.at_key().has_left && old.died_at == entry.at_key().arrived_at;
+        next = entries.iter().find(gave_way).cloned();
+        found.extend(next.clone());
+        if let Some(from) = entry.came_from.as_ref().filter(|_| next.is_none()) {
+            entries = dead_directories(client, InodeId(from.directory), &from.name, since).await?;
+            next = entries
+                .iter()
+                .find(|old| old.target == entry.target && old.died_at <= entry.created_at)
+                .cloned();
+        }
+    }
+    Ok(found)
+}
+
+/// As [`dead_directories`], after the living one.
+async fn directories_named(
+    client: &Client,
+    directory: InodeId,
+    name: &Bytes,
+    since: Time,
+) -> Result<Vec<pb::Entry>> {
+    let mut entries = directories_in(client, directory, name, ListOptions::default()).await?;
+    entries.extend(dead_directories(client, directory, name, since).await?);
+    Ok(entries)
+}
+
+/// The entries of a name that led to directories and have died since an instant, the last first.
+async fn dead_directories(
+    client: &Client,
+    directory: InodeId,
+    name: &Bytes,
+    since: Time,
+) -> Result<Vec<pb::Entry>> {
+    directories_in(client, directory, name, ListOptions { dead: true, since, ..ListOptions::default() }).await
+}
+
+async fn directories_in(
+    client: &Client,
+    directory: InodeId,
+    name: &Bytes,
+    options: ListOptions,
+) -> Result<Vec<pb::Entry>> {
+    let is_dead = options.dead;
+    let listing = client.list_inode(directory, options).only(Some(SomeNames::new([name.clone()].into())));
+    let mut listing = if is_dead { listing.newest_first() } else { listing };
+    let mut entries = Vec::new();
     for _ in 0..PAGES_MAX {
-        let page = match listing.fetch_listed().await {
+        let page = match listing.next_entries().await {
             // It was collected, or the caller only passes through it.
             Err(error) if error.is_not_found() || error.is_outside_grants() => break,
             page => page?,
         };
-        let all = page.iter().filter_map(|listed| Death::of(directory, &listed.entry));
-        deaths.extend(all.filter(|death| death.owned && death.target.is_directory()));
-        if listing.has_ended() || deaths.len() >= REMOVED_MAX {
+        entries.extend(
+            page.into_iter()
+                .filter(|entry| entry.name == name && Stay::always(directory).below(entry).is_some()),
+        );
+        if listing.has_ended() || entries.len() >= REMOVED_MAX {
             break;
         }
     }
-    deaths.truncate(REMOVED_MAX);
-    Ok(deaths)
+    entries.truncate(REMOVED_MAX);
+    Ok(entries)
 }

@@ -1,14 +1,18 @@
 //! Lists, finds and opens the versions of a key, as S3 has them. The core's [`Reader`] says what to read.
 
 use bytes::Bytes;
-use eggs_client_core::versions::{Bookmark, KeyVersion, Place, Plan, Planner, Reader, Step, VersionId};
-use eggs_proto::{InodeId, pb};
+use eggs_client_core::versions::{Bookmark, KeyVersion, Plan, Planner, Reader, Step, VersionId, began_at};
+use eggs_proto::{InodeId, ShardError, Time, pb};
 use futures_util::future::{BoxFuture, try_join_all};
 
+use super::key_place::KeyPlace;
 use crate::Client;
 use crate::contents::reader::FileReader;
-use crate::error::{Result, if_found};
+use crate::error::{ClientError, Result, if_found};
+use crate::internal::Internal;
+use crate::names::path::Path;
 use crate::types::Metadata;
+use crate::upkeep::Upkeep;
 
 /// How many deaths after the creation of a file are searched for its own. Only uploads that overlap with it come before it.
 const FIRST_DEATHS: u32 = 256;
@@ -32,32 +36,40 @@ pub struct KeyVersions {
     pub(super) reader: Reader,
 }
 
-impl Client {
+impl<'a> Internal<'a> {
     /// `name` is the first name of the key. It begins below the version `after`, also if that was dropped since.
-    #[doc(hidden)]
-    pub fn key_versions(&self, place: &Place, name: &Bytes, after: Option<VersionId>) -> KeyVersions {
-        let reader = Reader::new(place.clone(), name.clone(), self.now());
-        KeyVersions { client: self.clone(), reader: after.into_iter().fold(reader, Reader::after) }
+    pub fn key_versions(self, place: &KeyPlace, name: &Bytes, after: Option<VersionId>) -> KeyVersions {
+        KeyVersions {
+            client: self.0.clone(),
+            reader: after.into_iter().fold(place.reader(name), Reader::after),
+        }
     }
 
-    /// At most `limit` versions after a bookmark, in a bounded number of requests. There may be more although it returns fewer.
-    #[doc(hidden)]
-    pub fn some_versions<'a>(
-        &'a self,
-        place: &'a Place,
+    /// The versions of the file at a path, whose directory may be removed.
+    pub fn versions_at(self, path: &'a [u8]) -> BoxFuture<'a, Result<KeyVersions>> {
+        Box::pin(async move {
+            let (place, name) = self.0.key_of(path).await?;
+            Ok(self.key_versions(&place, &name, None))
+        })
+    }
+
+    /// At most `limit` versions after a bookmark, in few requests. There may be more although it returns fewer.
+    pub fn some_versions(
+        self,
+        place: &'a KeyPlace,
         name: &'a Bytes,
         after: Bookmark,
         limit: usize,
     ) -> BoxFuture<'a, Result<SomeVersions>> {
         Box::pin(async move {
-            let mut reader = Reader::new(place.clone(), name.clone(), self.now()).resume(after);
+            let mut reader = place.reader(name).resume(after);
             let mut versions = Vec::new();
             let mut reads = 0;
             while versions.len() < limit {
                 match reader.step_in_list() {
-                    Step::Read(_) if reads == READS_MAX => break,
+                    Step::Read(_) if reads >= READS_MAX && reader.bookmark() != after => break,
                     Step::Read(lists) => {
-                        let pages = Vec::from_iter(lists.into_iter().map(|list| self.page_of_key(list)));
+                        let pages = Vec::from_iter(lists.into_iter().map(|list| self.0.page_of_key(list)));
                         reader.take(try_join_all(pages).await?);
                         reads += 1;
                     }
@@ -71,26 +83,55 @@ impl Client {
     }
 
     /// The version with this id. Without an id it is the latest, which may be a delete marker.
-    #[doc(hidden)]
-    pub fn find_version<'a>(
-        &'a self,
-        place: &'a Place,
+    pub fn find_version(
+        self,
+        place: &'a KeyPlace,
         name: &'a Bytes,
         id: Option<VersionId>,
     ) -> BoxFuture<'a, Result<Option<KeyVersion>>> {
         Box::pin(async move {
             let Some(id) = id else { return self.key_versions(place, name, None).next().await };
-            let mut versions = self.versions_up_to(place, name, id);
+            let mut versions = place.versions_up_to(name, id);
             match versions.find(id).await? {
                 None if versions.reader.has_met_departed() => {
-                    let place = self.with_revived(place).await?;
-                    self.versions_up_to(&place, name, id).find(id).await
+                    place.with_revived().await?.versions_up_to(name, id).find(id).await
                 }
                 found => Ok(found),
             }
         })
     }
+}
 
+impl KeyPlace {
+    fn reader(&self, name: &Bytes) -> Reader {
+        Reader::new(self.place.clone(), name.clone(), self.client.now()).with_stays(self.stays.clone())
+    }
+
+    /// It may leave out versions between the newest and `id`.
+    pub(super) fn versions_up_to(&self, name: &Bytes, id: VersionId) -> KeyVersions {
+        KeyVersions { client: self.client.clone(), reader: self.reader(name).seeking(id) }
+    }
+
+    /// The same place, if another client has brought one of its removed directories back.
+    pub(super) async fn with_revived(&self) -> Result<KeyPlace> {
+        let mut revived = self.clone();
+        let place = &mut revived.place;
+        if place.living.is_some() {
+            return Ok(revived);
+        }
+        let stats = place
+            .removed
+            .iter()
+            .map(|&removed| async move { if_found(self.client.stat_inode(removed).await) });
+        let directories = try_join_all(Vec::from_iter(stats)).await?;
+        let lives = |directory: &Metadata| directory.parent.is_some_and(|parent| !parent.is_null());
+        place.living = directories.into_iter().flatten().find(lives).map(|directory| directory.inode);
+        place.removed.retain(|&removed| Some(removed) != place.living);
+        Ok(revived)
+    }
+}
+
+impl Client {
     /// The attributes of a version's file. Only files of other shards cost a request.
     #[doc(hidden)]
     pub fn version_metadata<'a>(&'a self, version: &'a KeyVersion) -> BoxFuture<'a, Result<Metadata>> {
@@ -112,29 +153,32 @@ impl Client {
         })
     }
 
-    /// It may leave out versions between the newest and `id`.
-    pub(super) fn versions_up_to(&self, place: &Place, name: &Bytes, id: VersionId) -> KeyVersions {
-        let reader = Reader::new(place.clone(), name.clone(), self.now());
-        KeyVersions { client: self.clone(), reader: reader.seeking(id) }
+    /// The place and the name of a path.
+    pub(super) async fn key_of(&self, path: &[u8]) -> Result<(KeyPlace, Bytes)> {
+        let is_root = || ClientError::of(ShardError::IsDirectory, "/");
+        let (mut above, name) = Path::parse(path)?.split().ok_or_else(is_root)?;
+        let parent =
+            Vec::from_iter(above.names.iter().flat_map(|name| [b"/", &name[..]].concat()).chain(*b"/"));
+        if let Some(real) = if_found(self.real_path(parent).await)? {
+            above = Path::parse(&real)?;
+        }
+        let root = self.directory("/").await?;
+        Ok((Internal(self).key_place(&root, &above.names).await?, name))
     }
 
-    /// The same place, if another client has brought one of its removed directories back.
-    pub(super) async fn with_revived(&self, place: &Place) -> Result<Place> {
-        let mut place = place.clone();
-        if place.living.is_some() {
-            return Ok(place);
+    /// One page, with the attributes of hard links, which name their anchors.
+    async fn page_of_key(&self, op: pb::List) -> Result<pb::ListReply> {
+        let mut page = self.settled_page(op).await?;
+        for entry in &mut page.entries {
+            if InodeId(entry.target).is_link() && entry.attributes.is_none() {
+                entry.attributes = Upkeep::new(self).attributes_of(InodeId(entry.target)).await?;
+            }
         }
-        let stats =
-            place.removed.iter().map(|&removed| async move { if_found(self.stat_inode(removed).await) });
-        let directories = try_join_all(Vec::from_iter(stats)).await?;
-        let lives = |directory: &Metadata| directory.parent.is_some_and(|parent| !parent.is_null());
-        place.living = directories.into_iter().flatten().find(lives).map(|directory| directory.inode);
-        place.removed.retain(|&removed| Some(removed) != place.living);
-        Ok(place)
+        Ok(page)
     }
 
     /// One page. It is empty if the directory is gone. A move is answered while its old name is still locked, so this waits for those.
-    async fn page_of_key(&self, op: pb::List) -> Result<pb::ListReply> {
+    async fn settled_page(&self, op: pb::List) -> Result<pb::ListReply> {
         let directory = InodeId(op.directory);
         let page = if_found(self.shared.ask_about(directory, op.clone()).await)?.unwrap_or_default();
         let Some(locked) = page.entries.iter().find(|entry| entry.locked_by != 0) else { return Ok(page) };
@@ -159,18 +203,19 @@ impl KeyVersions {
 
     async fn find(&mut self, id: VersionId) -> Result<Option<KeyVersion>> {
         while let Some(version) = self.next().await? {
-            // An implied marker can only be the first.
-            if version.id == id || matches!(id, VersionId::Implied(_)) {
-                return Ok(Some(version).filter(|version| version.id == id));
+            if version.id == id {
+                return Ok(Some(version));
             }
         }
         Ok(None)
     }
 
-    pub(super) async fn plan(&mut self, id: VersionId) -> Result<Plan> {
+    /// Also returns the newest version that stays.
+    pub(super) async fn plan(&mut self, id: VersionId) -> Result<(Plan, Option<KeyVersion>)> {
         let mut planner = Planner::new(id);
         while planner.take(self.step().await?).is_continue() {}
-        Ok(planner.finish(&self.reader))
+        let left = planner.left().cloned();
+        Ok((planner.finish(&self.reader), left))
     }
 
     /// Takes one step of the reader. A [`Step::Read`] has been answered when it is returned.
@@ -188,6 +233,11 @@ impl KeyVersions {
 
     /// A version is usually among the first deaths of its key after its file was made. So it is found at once among a million others.
     async fn skip_to(&mut self, file: InodeId) -> Result<()> {
+        let began = self.reader.place().versioned.as_ref().map_or(Time::MAX, began_at);
+        if (began..=self.client.now()).contains(&Time(file.0)) {
+            // The id is an instant.
+            return Ok(());
+        }
         // The id comes from outside, and may be any number.
         if !file.is_file() {
             self.reader.skip_all();
@@ -218,7 +268,9 @@ impl KeyVersions {
             }
         }
         let mut entries = try_join_all(pages).await?.into_iter().flat_map(|page| page.entries);
-        if let Some(entry) = entries.find(|entry| entry.owned && entry.target == file.0) {
+        if let Some(entry) =
+            entries.find(|entry| entry.owned && entry.target == file.0 && entry.at_key().arrived_at == 0)
+        {
             self.reader.skip_to(&entry);
         }
         Ok(())

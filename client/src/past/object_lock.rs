@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::names::path::Path;
+use crate::internal::Internal;
 
 /// How often a lock follows a file that other clients replace, delete or bring back meanwhile.
 const TRIES_MAX: usize = 16;
@@ -150,10 +150,8 @@ impl Client {
         let id = version.map(|text| VersionId::parse(text).ok_or_else(|| invalid(text))).transpose()?;
         // The directory of an old version may be removed.
         let real = if_found(self.real_path(path).await)?.unwrap_or_else(|| path.to_vec());
-        let (above, name) =
-            Path::parse(&real)?.split().ok_or_else(|| ClientError::of(ShardError::IsDirectory, &what))?;
-        let place = self.directory("/").await?.key_place(&above.names).await?.place;
-        match self.find_version(&place, &name, id).await?.filter(|found| !found.is_marker()) {
+        let (place, name) = self.key_of(&real).await?;
+        match Internal(self).find_version(&place, &name, id).await?.filter(|found| !found.is_marker()) {
             Some(found) => Ok(found),
             None if id.is_none() && if_found(self.resolve(&real).await)?.is_some() => Err(
                 ClientError::refused(Refusal::Invalid, "only a regular file can have an object lock", &what),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use eggs_client_core::needs::redundancy::{Claim, strongest};
 use eggs_client_core::needs::{DeadName, Need};
+use eggs_client_core::retention::LinkPlaces;
 use eggs_proto::limits::{LEVEL_LOANS, PAGE_ENTRIES_MAX};
 use eggs_proto::{InodeId, Time, pb, policy};
 use futures_util::future::BoxFuture;
@@ -90,7 +91,7 @@ impl Claims {
         }
     }
 
-    /// For [`Claims::of_links`] alone, which needs no snapshots and no cluster secret.
+    /// For [`Claims::of_links`] and [`Claims::link_places`] alone, which need no snapshots and no cluster secret.
     pub fn for_writer(upkeep: &Upkeep) -> Claims {
         Claims::new(upkeep, Keepers::default(), LEVEL_LOANS)
     }
@@ -109,6 +110,27 @@ impl Claims {
                 self.climb(directory, Time::MAX..Time::MAX, Need::HardLink, &mut claims).await?;
             }
             Ok(self.with_defaults(claims))
+        })
+    }
+
+    /// `None` if a link cannot be found, as for some seconds after a move.
+    pub fn link_places(&self, anchor: InodeId) -> BoxFuture<'_, Result<Option<LinkPlaces>>> {
+        Box::pin(async move {
+            let links = self.links(anchor).await?;
+            let mut directories = BTreeMap::<InodeId, Time>::new();
+            for &link in &links {
+                let mut name = self.owner(link, None).await?;
+                if name.is_none() || links.len() > STEPS_MAX {
+                    return Ok(None);
+                }
+                while let Some((directory, entry)) = name {
+                    let until = directories.entry(directory).or_default();
+                    *until = entry.version_until().max(*until);
+                    name = self.upkeep.older_entry(&entry).await?;
+                }
+            }
+            directories.remove(&anchor);
+            Ok(Some(LinkPlaces { anchor, directories }))
         })
     }
 
@@ -335,7 +357,9 @@ impl Claims {
     /// What keeps a name that a directory had during a time that is over.
     async fn keeper(&self, directory: InodeId, life: Range<Time>) -> Result<Option<Need>> {
         let rule = self.keepers.rule(&self.upkeep, directory, 0).await?;
-        let entry = pb::Entry { created_at: life.start.0, died_at: life.end.0, ..Default::default() };
+        let key_state = Some(pb::KeyState { has_left: true, ..Default::default() });
+        let entry =
+            pb::Entry { created_at: life.start.0, died_at: life.end.0, key_state, ..Default::default() };
         let name = DeadName::new(directory, &entry, &rule, None, 0, self.keepers.read_at());
         Ok(name.pin.map(|_| Need::Snapshot).or(name.kept_until.map(|_| Need::OldName)))
     }

@@ -108,6 +108,19 @@ impl Keepers {
         self.with_places(upkeep, directory, |places| places.rule(directory, self.pins(), grace_ns)).await
     }
 
+    /// Whether a dead entry is a former name of a directory with its own versioning. S3 finds the predecessors of a bucket by these.
+    pub async fn leads_to_versions(&self, upkeep: &Upkeep, entry: &pb::Entry) -> Result<bool> {
+        let target = InodeId(entry.target);
+        if !target.is_directory() || !entry.at_key().has_left {
+            return Ok(false);
+        }
+        let places = upkeep.places(&[target]).await?;
+        if !places.iter().filter_map(|place| place.retention.as_ref()).any(|own| own.versioning.is_some()) {
+            return Ok(false);
+        }
+        Ok(self.rule(upkeep, target, 0).await?.noncurrent.keeps_until(entry) > self.read_at())
+    }
+
     /// See [`Places::expire_values`].
     pub async fn expire_values(&self, upkeep: &Upkeep, directory: InodeId) -> Result<Vec<Said>> {
         self.with_places(upkeep, directory, |places| places.expire_values(directory)).await

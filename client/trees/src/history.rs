@@ -1,8 +1,9 @@
 //! The versions of a name, with what can still be done about each.
 
-use eggs_client::key_versions::{VersionId, Versioned, is_version};
-use eggs_client::{Came, Client, Version, Versions};
-use eggs_proto::{InodeId, Time};
+use eggs_client::internal::Internal;
+use eggs_client::key_versions::{KeyVersion, VersionId};
+use eggs_client::{Came, Client, KeyVersions, Version, Versions};
+use eggs_proto::Time;
 use futures_util::future::BoxFuture;
 
 use crate::error::unless_missing;
@@ -19,10 +20,10 @@ pub struct History {
     is_at_newest: bool,
     /// Nothing has the name now, and its directory exists.
     is_free: bool,
-    versioned: Option<Versioned>,
-    /// The last id that was returned, and whether `null` was among them.
-    last_id: Option<VersionId>,
-    has_null: bool,
+    /// What S3 shows of the path, under versioning.
+    of_key: Option<KeyVersions>,
+    /// The last of those that was read.
+    last_of_key: Option<KeyVersion>,
 }
 
 /// A version in a [`History`].
@@ -71,7 +72,10 @@ impl Trees {
             let is_free = is_at_newest && next.as_ref().is_some_and(|newest| newest.died_at.is_some());
             let view = client.at(if is_at_newest { Time::ZERO } else { at });
             let parent = unless_missing(view.directory(path.parent().as_bytes()).await).about(path)?;
-            let versioned = parent.and_then(|parent| parent.versioned());
+            let of_key = match parent.and_then(|parent| parent.versioned()) {
+                Some(_) => Some(Internal(&client).versions_at(path.as_bytes()).await.about(path)?),
+                None => None,
+            };
             let history = History {
                 client,
                 path: path.clone(),
@@ -79,9 +83,8 @@ impl Trees {
                 next,
                 is_at_newest,
                 is_free,
-                versioned,
-                last_id: None,
-                has_null: false,
+                of_key,
+                last_of_key: None,
             };
             if history.next.is_none() {
                 history.check_kept(Time::ZERO.next()).await.about(path)?;
@@ -114,22 +117,29 @@ impl History {
         };
         let is_newest = std::mem::take(&mut self.is_at_newest);
         let can_undelete = version.owned && self.is_free && (is_newest || !version.target.is_directory());
-        let object = ObjectVersion::new(self.id_of(&version), version.entry.state(), self.client.date());
+        let id = self.id_of(&version).await.about(&self.path)?;
+        let object = ObjectVersion::new(id, version.entry.state(), self.client.date());
         Ok(Some(Revision { version, earlier, can_undelete, object }))
     }
 
-    /// Only the newest `null` is a version for S3, and only the newest contents behind a hard link.
-    fn id_of(&mut self, version: &Version) -> Option<VersionId> {
-        let versioned = Some(self.versioned.as_ref()?);
-        let entry = &version.entry;
-        let id = VersionId::of(versioned, InodeId(entry.target), entry.version_since());
-        let is_hidden = self.last_id == Some(id) || (self.has_null && id == VersionId::Null);
-        if is_hidden || !is_version(versioned, entry, self.client.now()) {
-            return None;
+    /// Both lists are in the order of their ends, so this reads on until S3's has reached the version.
+    async fn id_of(&mut self, version: &Version) -> eggs_client::Result<Option<VersionId>> {
+        let Some(of_key) = &mut self.of_key else { return Ok(None) };
+        let end = version.died_at.unwrap_or(Time::MAX);
+        while self
+            .last_of_key
+            .as_ref()
+            .is_none_or(|last| last.is_marker() || last.entry.version_until() > end)
+        {
+            self.last_of_key = of_key.next().await?;
+            if self.last_of_key.is_none() {
+                return Ok(None);
+            }
         }
-        self.has_null |= id == VersionId::Null;
-        self.last_id = Some(id);
-        self.last_id
+        let is_same = |last: &&KeyVersion| {
+            last.entry.target == version.entry.target && last.entry.version_until() > version.created_at
+        };
+        Ok(self.last_of_key.as_ref().filter(is_same).map(|last| last.id))
     }
 
     async fn earlier(&self, created_at: Time) -> Earlier {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use eggs_client::internal::Internal;
 use eggs_client::{
     ClientError, DirectoryPolicies, Explanation, FetchEnd, Metadata, Piece, Resolved, Span, View,
 };
@@ -86,7 +87,12 @@ async fn object_version(
         view.client().directory_with(file.directory, file.policies.clone(), path.parent().to_string())?;
     let present = directory.at(Time::ZERO);
     let reached = unless_missing(present.reach(vec![Bytes::copy_from_slice(name)], false).await)?;
-    let version = reached.filter(|reached| reached.inode == file.inode).and_then(|reached| reached.version());
+    let mut version =
+        reached.filter(|reached| reached.inode == file.inode).and_then(|reached| reached.version());
+    if version.is_some() && directory.versioned().is_some() {
+        let mut versions = Internal(view.client()).versions_at(path.as_bytes()).await?;
+        version = versions.next().await?.filter(|latest| !latest.is_marker());
+    }
     Ok(version.map(|version| {
         let id = directory.versioned().map(|_| version.id);
         ObjectVersion::new(id, version.state(), view.client().date())

@@ -100,6 +100,8 @@ fn purge_as_at(level: u32, op: &pb::PurgeInode) -> pb::PurgeInode {
         removal.breaks_locks = false;
         removal.knows_versions = false;
     }
+    // It is only about entries that own nothing, and those take no transaction.
+    op.removal.iter_mut().for_each(|removal| removal.knows_moved_versions = false);
     op
 }
 

@@ -33,7 +33,7 @@ use s3s::{S3ErrorCode, S3Result, s3_error};
 pub use self::delete_versions::Deleted;
 pub use self::list_versions::ListedVersion;
 pub use self::prune::Prune;
-pub use self::publish::Written;
+pub use self::publish::{Place, Written};
 use self::second_name::Target;
 pub use self::versions::{VERSION_ID, Version, parse_id};
 use crate::callers::{Caller, Callers};
@@ -71,6 +71,8 @@ pub struct Found {
     pub reader: Option<FileReader>,
     /// `None` for a directory, and at a past instant.
     pub version: Option<KeyVersion>,
+    /// The living entry, if a walk has found the object. It may only stand in for the version.
+    pub current: Option<KeyVersion>,
 }
 
 /// What the walk to a key has shown.
@@ -220,8 +222,8 @@ impl Bucket {
             let path = [&key.directories[..], std::slice::from_ref(&name)].concat();
             let mut reached = self.reach(&path, opens).await?;
             let reader = reached.take_reader().s3()?;
-            let version = reached.version().filter(|_| self.at.is_unset());
-            let Reached { depth, directory, metadata, inode, .. } = reached;
+            let current = reached.version().filter(|_| self.at.is_unset());
+            let Reached { depth, directory, metadata, inode, named_at, .. } = reached;
             let is_versioned = self.versioned(&directory).is_some();
             let parent = match metadata {
                 _ if depth < key.directories.len() => None,
@@ -229,7 +231,17 @@ impl Bucket {
                     if metadata.is_file() && !self.is_placeholder(&directory, &name, &metadata).await? =>
                 {
                     let object = Object::new(metadata);
-                    let found = Found { object, directory, name: Some(name), reader, version };
+                    let mut found = Found {
+                        object,
+                        directory,
+                        name: Some(name),
+                        reader,
+                        version: current.clone(),
+                        current,
+                    };
+                    if is_versioned && !found.has_plain_version(named_at) {
+                        Box::pin(self.settle_id(key, &mut found)).await?;
+                    }
                     return Ok(Search { found: Some(found), is_versioned });
                 }
                 Some(Metadata { parent: Some(parent), .. })
@@ -297,7 +309,14 @@ impl Bucket {
             Shown::WhileEmpty(metadata) if self.is_empty(&directory).await? => metadata,
             _ => return Ok(None),
         };
-        Ok(Some(Found { object: Object::new(metadata), directory, name: None, reader: None, version: None }))
+        Ok(Some(Found {
+            object: Object::new(metadata),
+            directory,
+            name: None,
+            reader: None,
+            version: None,
+            current: None,
+        }))
     }
 
     pub async fn is_empty(&self, directory: &Directory) -> S3Result<bool> {

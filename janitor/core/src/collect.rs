@@ -278,6 +278,11 @@ impl Visit {
         if self.rule.noncurrent.times().all(|said| said.ends <= self.now) {
             return self.postpone_entry(entry);
         }
+        self.keep_for_versions();
+    }
+
+    /// Notes that an entry which was due stays, because it leads to versions.
+    pub fn keep_for_versions(&mut self) {
         self.staying += 1;
         self.has_versions = true;
     }

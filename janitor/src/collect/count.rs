@@ -166,7 +166,10 @@ impl Counter<'_> {
 /// Counts the entries that go. Those that are, or may be, on the way to a snapshot stay (GC-9).
 async fn add(Round { context, keepers, .. }: &Round<'_>, judged: Vec<(pb::Entry, Verdict)>) {
     for (entry, verdict) in judged {
-        if verdict == Verdict::Goes && matches!(keepers.pin_behind(&context.upkeep, &entry).await, Ok(None)) {
+        if verdict == Verdict::Goes
+            && matches!(keepers.pin_behind(&context.upkeep, &entry).await, Ok(None))
+            && matches!(keepers.leads_to_versions(&context.upkeep, &entry).await, Ok(false))
+        {
             context.backlog.lock().found(size(&entry));
         }
     }

@@ -24,6 +24,8 @@ use super::round::{DECIDED_FOR, Round};
 enum Fate {
     /// The directory's shard is asked to remove it.
     Local,
+    /// It leads to the versions of a directory that `publish` has replaced.
+    Kept,
     /// It was removed, with a file of this size.
     Gone(u64),
     /// Another janitor or a purge has removed it, so it is not counted here.
@@ -60,6 +62,7 @@ impl<'a> Look<'a> {
             grace_ns: round.grace_ns,
             breaks_locks: false,
             knows_versions: true,
+            knows_moved_versions: true,
         };
         let (visit, gone, left) = (Visit::new(rule, round.now), Sum::default(), Left::default());
         Look { round, directory, order, visit, seen: 0, absent: 0, planned: None, gone, left }
@@ -264,6 +267,9 @@ impl<'a> Look<'a> {
                 return Ok(Fate::Postponed);
             }
         };
+        if keepers.leads_to_versions(&context.upkeep, entry).await? {
+            return Ok(Fate::Kept);
+        }
         let version = Version {
             name: DeadName::expired(self.directory, entry, way),
             older: Vec::from_iter(self.older_name_elsewhere(entry).await?),
@@ -332,6 +338,7 @@ impl<'a> Look<'a> {
                 }
                 Fate::Absent => self.absent += 1,
                 Fate::Pinned(pin) => self.visit.pin(&entry, &pin),
+                Fate::Kept => self.visit.keep_for_versions(),
                 Fate::Filled => {
                     self.left.filled(InodeId(entry.target));
                     self.visit.filled(&entry);

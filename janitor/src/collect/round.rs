@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use eggs_client::ClientError;
+use eggs_client::upkeep::Claims;
 use eggs_client::upkeep::Keepers;
 use eggs_janitor_core::Share;
 use eggs_janitor_core::collect::{self, Sum};
@@ -145,9 +146,23 @@ impl<'a> Round<'a> {
     pub async fn learn(&self, places: &mut Places, directory: InodeId) -> Result<(), ClientError> {
         self.check_limit().await?;
         if directory.is_anchor() {
-            places.longest =
-                Some(*self.longest.get_or_try_init(|| self.context.upkeep.longest_kept(self.now)).await?);
+            let upkeep = &self.context.upkeep;
+            let longest = *self.longest.get_or_try_init(|| upkeep.longest_kept(self.now)).await?;
+            places.longest = Some(longest);
+            let found = if longest.has_versioning {
+                Claims::for_writer(upkeep).link_places(directory).await?
+            } else {
+                None
+            };
+            for &of_link in found.iter().flat_map(|found| found.directories.keys()) {
+                self.learn_above(places, of_link).await?;
+            }
+            places.link_places = found;
         }
+        self.learn_above(places, directory).await
+    }
+
+    async fn learn_above(&self, places: &mut Places, directory: InodeId) -> Result<(), ClientError> {
         loop {
             let missing = places.missing(directory);
             if missing.is_empty() {

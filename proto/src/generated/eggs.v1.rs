@@ -340,6 +340,9 @@ pub struct Removal {
     /// The collector goes by the policy `versioning`. Without this, a shard of level 4 lets it take no file.
     #[prost(bool, tag = "521")]
     pub knows_versions: bool,
+    /// The collector knows that entries with `KeyState.has_left` keep versions.
+    #[prost(bool, tag = "622")]
+    pub knows_moved_versions: bool,
 }
 /// By span size, ascending: the first rule whose `max_size` is not less than the span's size is used;
 /// the last rule's `max_size` is also the size that longer files are cut into.
@@ -672,6 +675,41 @@ pub struct Versioning {
     /// Not 0: people have unset it. Its versions are kept until then, so that a mistake can be corrected.
     #[prost(fixed64, tag = "2")]
     pub ends_at: u64,
+}
+/// From level 5 on: how the inode of an entry came to its key, and how it left (ADR 0080).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyState {
+    /// Not 0: it was moved or undeleted to this key then.
+    #[prost(fixed64, tag = "1")]
+    pub arrived_at: u64,
+    /// Of a dead entry: its inode lives on elsewhere, and its versions stay here.
+    #[prost(bool, tag = "2")]
+    pub has_left: bool,
+    /// Of a dead entry: neither a file nor a delete marker has taken its place.
+    #[prost(bool, tag = "3")]
+    pub left_gap: bool,
+    /// Not 0: its file is a copy of the version that began then, which could not come back itself.
+    #[prost(fixed64, tag = "4")]
+    pub stands_for: u64,
+}
+/// A part of the life of an entry. An empty one is the implied delete marker at that instant.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Interval {
+    #[prost(fixed64, tag = "1")]
+    pub since: u64,
+    /// The greatest number while it lasts.
+    #[prost(fixed64, tag = "2")]
+    pub until: u64,
+}
+/// From level 5 on: what an entry has from its publication on. The fields are as in VersionState and KeyState.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NewVersion {
+    #[prost(fixed64, tag = "1")]
+    pub locked_until: u64,
+    #[prost(bool, tag = "2")]
+    pub has_legal_hold: bool,
+    #[prost(fixed64, tag = "3")]
+    pub stands_for: u64,
 }
 /// What an entry of a file has as a version of its name. Most entries have none of this.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1588,6 +1626,9 @@ pub struct WalkReply {
     /// Of the last edge resolved, in a walk of now.
     #[prost(message, optional, tag = "520")]
     pub version: ::core::option::Option<VersionState>,
+    /// Of the last edge, in a walk of now.
+    #[prost(message, optional, tag = "622")]
+    pub key_state: ::core::option::Option<KeyState>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Stat {
@@ -1760,6 +1801,14 @@ pub struct Entry {
     pub size: u64,
     #[prost(message, optional, tag = "520")]
     pub version: ::core::option::Option<VersionState>,
+    #[prost(message, optional, tag = "622")]
+    pub key_state: ::core::option::Option<KeyState>,
+    /// As in EdgeRow.
+    #[prost(message, repeated, tag = "623")]
+    pub dropped: ::prost::alloc::vec::Vec<Interval>,
+    /// Clients set this: the version that is meant, if the entry has several.
+    #[prost(message, optional, tag = "624")]
+    pub part: ::core::option::Option<Interval>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListReply {
@@ -3180,6 +3229,8 @@ pub struct LinkEden {
     /// a tree to twice its quota.
     #[prost(bool, tag = "450")]
     pub is_of_upload: bool,
+    #[prost(message, optional, tag = "625")]
+    pub new_version: ::core::option::Option<NewVersion>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkReply {
@@ -3240,6 +3291,8 @@ pub struct PutSmall {
     /// As in LinkEden.
     #[prost(bool, tag = "450")]
     pub is_of_upload: bool,
+    #[prost(message, optional, tag = "625")]
+    pub new_version: ::core::option::Option<NewVersion>,
 }
 /// Within one directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4485,6 +4538,9 @@ pub struct DropVersion {
     /// Not empty: `newest` is undeleted under this name of its key, in the same step.
     #[prost(bytes = "bytes", tag = "5")]
     pub revive_as: ::prost::bytes::Bytes,
+    /// Level 5: only this part of `dropped` is meant. A living entry is unlinked only if the part still lasts.
+    #[prost(message, optional, tag = "624")]
+    pub part: ::core::option::Option<Interval>,
 }
 /// Changes the object lock of a version, also in a removed directory. The leader first asks the registry (AllowLock). Answers done.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11608,7 +11664,7 @@ pub struct ChildRow {
 }
 /// H is a ChangedRow: of a file, when it has changed; of a child, its `since`.
 /// L
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EdgeRow {
     #[prost(fixed64, tag = "1")]
     pub target: u64,
@@ -11631,9 +11687,14 @@ pub struct EdgeRow {
     pub size: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "520")]
     pub version: ::core::option::Option<VersionState>,
+    #[prost(message, optional, tag = "622")]
+    pub key_state: ::core::option::Option<KeyState>,
+    /// Its versions that were dropped, if it has several. They are in order, and merged.
+    #[prost(message, repeated, tag = "623")]
+    pub dropped: ::prost::alloc::vec::Vec<Interval>,
 }
 /// X
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeadEdgeRow {
     #[prost(fixed64, tag = "1")]
     pub target: u64,
@@ -11663,6 +11724,11 @@ pub struct DeadEdgeRow {
     pub target_areas: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "520")]
     pub version: ::core::option::Option<VersionState>,
+    #[prost(message, optional, tag = "622")]
+    pub key_state: ::core::option::Option<KeyState>,
+    /// As in EdgeRow.
+    #[prost(message, repeated, tag = "623")]
+    pub dropped: ::prost::alloc::vec::Vec<Interval>,
 }
 /// G has no fields.
 /// K: instants of snapshots before the directory's `removed_until` at which nothing of it is missing, in order.

@@ -69,7 +69,8 @@ impl Context<'_, '_> {
             self.tx.delete(death.key())?;
             return self.tidy_anchor(death.directory);
         }
-        let row = pb::DeadEdgeRow { owned: false, transaction: 0, size: None, version: None, ..row.clone() };
+        let mut row = pb::DeadEdgeRow { owned: false, transaction: 0, size: None, ..row.clone() };
+        self.note_departure(death.directory, &mut row);
         self.put(death.key(), &row)
     }
 

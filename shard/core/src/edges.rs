@@ -12,6 +12,14 @@ use crate::ops::purge_file;
 use crate::schema::{self, Key};
 use crate::tally::Owner;
 
+/// How a living edge dies.
+struct End {
+    owned: bool,
+    went_to: Option<pb::OtherName>,
+    /// What has the name afterwards. Null: nothing.
+    next: InodeId,
+}
+
 impl Context<'_, '_> {
     /// The living edge under a valid name.
     pub fn edge(&self, directory: InodeId, name: &[u8]) -> Result<Option<pb::EdgeRow>, Stop> {
@@ -83,7 +91,8 @@ impl Context<'_, '_> {
         old: Option<&pb::EdgeRow>,
     ) -> Result<pb::write_result::Result, TableError> {
         if let Some(old) = old {
-            self.add_dead_edge(directory, name, old, true, self.time, None)?;
+            let end = End { owned: true, went_to: None, next: InodeId(new.target) };
+            self.add_dead_edge(Death { directory, name, died_at: self.time }, old, end)?;
         }
         let (inode, created_at) = (new.target, self.time.0);
         self.give(directory, name, pb::EdgeRow { created_at, ..new })?;
@@ -100,6 +109,7 @@ impl Context<'_, '_> {
         }
         self.note_change(directory, false)?;
         self.index_birth(directory, name, Time(row.created_at))?;
+        row.key_state = self.key_state_at_birth(directory, &row);
         row.size = self.count_entry(Owner::living(directory, name, &row))?;
         self.put(schema::living_key(directory, name), &row)
     }
@@ -139,7 +149,8 @@ impl Context<'_, '_> {
         at: Time,
         other: Option<pb::OtherName>,
     ) -> Result<(), TableError> {
-        self.add_dead_edge(directory, name, old, false, at, other.clone())?;
+        let end = End { owned: false, went_to: other.clone(), next: target };
+        self.add_dead_edge(Death { directory, name, died_at: at }, old, end)?;
         // The birth is dated back, and the target may have changed since then.
         if old.transaction != 0 {
             self.index_unlock(directory)?;
@@ -170,12 +181,9 @@ impl Context<'_, '_> {
     /// Records the death of `old`. The caller removes or overwrites the living edge.
     fn add_dead_edge(
         &mut self,
-        directory: InodeId,
-        name: &[u8],
+        Death { directory, name, died_at }: Death<'_>,
         old: &pb::EdgeRow,
-        owned: bool,
-        died_at: Time,
-        went_to: Option<pb::OtherName>,
+        End { owned, went_to, next }: End,
     ) -> Result<(), TableError> {
         let is_kept = owned && !old.placeholder;
         self.note_change(directory, is_kept)?;
@@ -196,7 +204,7 @@ impl Context<'_, '_> {
             true => crate::areas::of(&*self.tx, directory)?.unwrap_or_default(),
             false => Vec::new(),
         };
-        let row = pb::DeadEdgeRow {
+        let mut row = pb::DeadEdgeRow {
             target: old.target,
             created_at: old.created_at,
             owned,
@@ -207,9 +215,14 @@ impl Context<'_, '_> {
             size,
             ended_by: if self.has_totals() { self.by.clone() } else { String::new() },
             target_areas,
-            // An entry that is moved gives its state to the new one, or leaves it behind.
-            version: old.version.filter(|_| owned),
+            version: old.version,
+            key_state: old.key_state,
+            dropped: old.dropped.clone(),
         };
+        self.note_departure(directory, &mut row);
+        if !next.is_file() {
+            self.note_gap(directory, &mut row);
+        }
         self.has_buried |= self.has_past();
         self.put(schema::dead_key(directory, name, died_at), &row)
     }
@@ -218,7 +231,9 @@ impl Context<'_, '_> {
     pub fn add_marker(&mut self, directory: InodeId, name: &[u8], file: InodeId) -> Result<(), TableError> {
         let version = Some(pb::VersionState { is_marker: true, ..Default::default() });
         let row = pb::EdgeRow { target: file.0, created_at: self.time.0, version, ..Default::default() };
-        self.add_dead_edge(directory, name, &row, true, self.time, None)
+        self.close_gap(directory, name)?;
+        let end = End { owned: true, went_to: None, next: InodeId::NULL };
+        self.add_dead_edge(Death { directory, name, died_at: self.time }, &row, end)
     }
 
     /// Moves the living edge to the dead map: now, or as of an instant since which nobody could read it as living.
@@ -231,7 +246,11 @@ impl Context<'_, '_> {
         died_at: Time,
         went_to: Option<pb::OtherName>,
     ) -> Result<(), TableError> {
-        self.add_dead_edge(directory, name, old, owned, died_at, went_to)?;
+        self.add_dead_edge(
+            Death { directory, name, died_at },
+            old,
+            End { owned, went_to, next: InodeId::NULL },
+        )?;
         self.tx.delete(schema::living_key(directory, name))
     }
 }
@@ -270,6 +289,7 @@ pub(crate) struct Seen {
     pub is_hidden: bool,
     /// Only now has it: its changes leave no past.
     pub version: Option<pb::VersionState>,
+    pub key_state: Option<pb::KeyState>,
 }
 
 /// The living or dead edge of a name that was visible at an instant (`at` 0: now).
@@ -293,6 +313,7 @@ pub(crate) fn resolve(
                 locked_by: edge.transaction,
                 is_hidden: edge.placeholder && !at.is_unset(),
                 version: edge.version.filter(|_| at.is_unset()),
+                key_state: edge.key_state.filter(|_| at.is_unset()),
             })
         }));
     }
@@ -309,6 +330,7 @@ pub(crate) fn resolve(
     };
     let edge: pb::DeadEdgeRow = schema::decode(value)?;
     let (target, created_at) = (InodeId(edge.target), edge.created_at);
-    let seen = Seen { target, created_at, died_at, locked_by: 0, is_hidden: false, version: None };
+    let seen =
+        Seen { target, created_at, died_at, locked_by: 0, is_hidden: false, version: None, key_state: None };
     Ok(if created_at <= at.0 { Lookup::Edge(seen) } else { missing(edge.thinned) })
 }

@@ -71,7 +71,7 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 20] = [
+    const STEPS: [(u32, Take); 21] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -92,6 +92,7 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
         (LEVEL_NEEDS, take_checks),
         (LEVEL_NEEDS, take_versions),
         (LEVEL_DRIVES, take_fitting),
+        (LEVEL_DRIVES, take_key_states),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -102,6 +103,17 @@ enum Addition {
     Parts(Option<&'static str>),
     /// The operation itself.
     All(&'static str),
+}
+
+/// The part of level 5 that keeps versions at their keys.
+fn take_key_states(op: &mut Op) -> Addition {
+    Addition::Parts(match op {
+        Op::PutSmall(pb::PutSmall { new_version, .. }) | Op::LinkEden(pb::LinkEden { new_version, .. }) => {
+            new_version.take().map(|_| "publishing a version with its state")
+        }
+        Op::DropVersion(op) => op.part.take().map(|_| "deleting one version of a hard link"),
+        _ => None,
+    })
 }
 
 /// The part of level 5 that is about layouts that follow the drives.

@@ -145,6 +145,7 @@ pub mod holds;
 mod horizon;
 mod inherit;
 pub mod inventory;
+mod key_states;
 pub mod leases;
 pub mod level;
 pub mod limited_purge;

@@ -312,6 +312,8 @@ impl<'a> Page<'a> {
             ended_by: edge.ended_by,
             size,
             version: edge.version,
+            key_state: edge.key_state,
+            dropped: edge.dropped,
             ..Default::default()
         })
     }
@@ -376,9 +378,29 @@ impl<'a> Page<'a> {
 }
 
 fn living_entry(name: Bytes, edge: pb::EdgeRow) -> pb::Entry {
-    let pb::EdgeRow { target, created_at, transaction: locked_by, came_from, placeholder, version, .. } =
-        edge;
-    pb::Entry { name, target, created_at, locked_by, came_from, placeholder, version, ..Default::default() }
+    let pb::EdgeRow {
+        target,
+        created_at,
+        transaction: locked_by,
+        came_from,
+        placeholder,
+        version,
+        key_state,
+        dropped,
+        ..
+    } = edge;
+    pb::Entry {
+        name,
+        target,
+        created_at,
+        locked_by,
+        came_from,
+        placeholder,
+        version,
+        key_state,
+        dropped,
+        ..Default::default()
+    }
 }
 
 fn living_name(key: &[u8]) -> Result<&[u8], TableError> {

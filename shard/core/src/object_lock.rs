@@ -62,8 +62,15 @@ impl Context<'_, '_> {
 
 /// The directory in which an operation adds a lock or a legal hold, and the date. Ending a legal hold needs no policy.
 fn locks_in(op: &pb::WriteOp) -> Option<(u64, u64)> {
-    let Some(Op::LockVersion(op)) = &op.op else { return None };
-    (op.until != 0 || op.legal_hold == Some(true)).then_some((op.directory, op.until))
+    let (directory, until, has_legal_hold) = match op.op.as_ref()? {
+        Op::LockVersion(op) => (op.directory, op.until, op.legal_hold == Some(true)),
+        Op::PutSmall(pb::PutSmall { directory, new_version: Some(new), .. })
+        | Op::LinkEden(pb::LinkEden { directory, new_version: Some(new), .. }) => {
+            (*directory, new.locked_until, new.has_legal_hold)
+        }
+        _ => return None,
+    };
+    (until != 0 || has_legal_hold).then_some((directory, until))
 }
 
 /// What the registry must allow for a request: one question for each directory.

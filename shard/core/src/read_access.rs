@@ -62,7 +62,7 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         read: impl FnOnce() -> Result<Reply, TableError>,
     ) -> Result<Reply, Stop> {
         if let Op::List(op) = op
-            && !op.dead
+            && (!op.dead || ways::asks_for_predecessors(op))
             && self.is_on_way(op.directory)
             && self.is_foreign(op.directory)?
         {

@@ -41,12 +41,16 @@ impl Context<'_, '_> {
         if removal.pins_read_at == 0 {
             return Ok(true);
         }
-        if row.owned && row.version.is_some_and(|state| state.is_locked(self.lock_date())) {
+        if row.version.is_some_and(|state| state.is_locked(self.lock_date())) {
             return Ok(false);
         }
         // A janitor of 0.3.0 would take versions. Their policy is inherited, so this shard cannot tell them from other files.
         let may_be_version = row.owned && InodeId(row.target).is_file() && self.meta().level >= LEVEL_NEEDS;
         if may_be_version && !removal.knows_versions {
+            return Ok(false);
+        }
+        // One of 0.4.0 would take those whose files have moved.
+        if !row.owned && crate::versions::has_left(row) && !removal.knows_moved_versions {
             return Ok(false);
         }
         // No snapshot that was made since can have it: snapshots are of instants within the grace.

@@ -12,13 +12,20 @@ use crate::dead_edges::Death;
 use crate::edges::{not_locked, quoted};
 use crate::schema;
 
-/// An entry that owns a regular file or a delete marker, and is not dropped.
+/// The entry of a regular file or a delete marker that is a version, and is not dropped.
 pub(crate) enum Version<'a> {
     Living(&'a [u8], pb::EdgeRow),
     Dead(Death<'a>, pb::DeadEdgeRow),
 }
 
 impl Version<'_> {
+    pub fn dropped(&mut self) -> &mut Vec<pb::Interval> {
+        match self {
+            Version::Living(_, row) => &mut row.dropped,
+            Version::Dead(_, row) => &mut row.dropped,
+        }
+    }
+
     pub fn state(&self) -> pb::VersionState {
         match self {
             Version::Living(_, row) => row.version.unwrap_or_default(),
@@ -37,6 +44,10 @@ pub(crate) fn is_same_key(name: &[u8], other: &[u8]) -> bool {
     // Both ways, because a name may end with the suffix twice.
     let leads_to = |from: &[u8], to: &[u8]| other_of_key(from).is_some_and(|found| found == to);
     name == other || (leads_to(name, other) && leads_to(other, name))
+}
+
+pub(crate) fn has_left(row: &pb::DeadEdgeRow) -> bool {
+    row.key_state.is_some_and(|state| state.has_left)
 }
 
 pub(crate) fn is_marker(row: &pb::DeadEdgeRow) -> bool {
@@ -62,6 +73,28 @@ pub(crate) fn as_same_version(state: Option<pb::VersionState>, created_at: u64) 
 pub(crate) fn as_newest_version(state: Option<pb::VersionState>) -> Option<pb::VersionState> {
     let pb::VersionState { locked_until, has_legal_hold, .. } = state?;
     pb::VersionState { locked_until, has_legal_hold, ..Default::default() }.if_set()
+}
+
+/// The edge of a file that is published with `new`.
+///
+/// # Errors
+/// It should be locked, and cannot be. `is_object`: it is a regular file, and not a placeholder.
+pub(crate) fn new_edge(
+    new: Option<pb::NewVersion>,
+    directory: InodeId,
+    is_object: bool,
+) -> Result<pb::EdgeRow, pb::Error> {
+    let Some(pb::NewVersion { locked_until, has_legal_hold, stands_for }) = new else {
+        return Ok(pb::EdgeRow::default());
+    };
+    if !is_object || directory.is_anchor() {
+        return Err(ShardError::Malformed.with("only a regular file without hard links can be locked"));
+    }
+    Ok(pb::EdgeRow {
+        version: pb::VersionState { locked_until, has_legal_hold, ..Default::default() }.if_set(),
+        key_state: pb::KeyState { stands_for, ..Default::default() }.if_set(),
+        ..Default::default()
+    })
 }
 
 /// Whether S3 takes the living entry for an object.
@@ -98,7 +131,7 @@ impl Context<'_, '_> {
             found => found?,
         };
         let is_dropped = row.version.is_some_and(|state| state.is_dropped);
-        let is_listed = row.owned && InodeId(row.target).is_file() && !is_dropped;
+        let is_listed = (row.owned || has_left(&row)) && InodeId(row.target).is_file() && !is_dropped;
         if is_listed { Ok(Version::Dead(death, row)) } else { Err(changed()) }
     }
 

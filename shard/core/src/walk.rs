@@ -65,7 +65,7 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
             }
             Err(Stop::Failed(error)) => return Err(error),
         };
-        let Seen { target, created_at, died_at, locked_by, version, .. } = seen;
+        let Seen { target, created_at, died_at, locked_by, version, key_state, .. } = seen;
         if locked_by != 0 {
             reply.locked_by = locked_by;
             break;
@@ -86,6 +86,7 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
         reply.moved_at = if latest_before > created_at { latest_before } else { 0 };
         reply.created_at = created_at;
         reply.version = version;
+        reply.key_state = key_state;
         let Some(there) = there else {
             led = false;
             break;
@@ -155,6 +156,7 @@ fn next(
                 locked_by: 0,
                 is_hidden: false,
                 version: None,
+                key_state: None,
             };
         }
     }

@@ -262,6 +262,7 @@ async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: 
                 pins_read_at: read_at,
                 kept_since: read_at,
                 knows_versions: true,
+                knows_moved_versions: true,
                 ..pb::Removal::default()
             };
             let (cpu, began) = (cluster.cpu()?, Instant::now());

@@ -116,7 +116,8 @@ impl Predictor<'_> {
     }
 
     fn put(&mut self, op: &mut pb::PutSmall) -> Option<Prediction> {
-        let is_plain = op.pieces.is_none() && op.not_after == 0 && op.special_file == 0;
+        let is_plain =
+            op.pieces.is_none() && op.not_after == 0 && op.new_version.is_none() && op.special_file == 0;
         let (kind, fits) = match op.symlink {
             true => (Kind::Symlink, (1..PATH_BYTES_MAX).contains(&op.bytes.len()) && !op.bytes.contains(&0)),
             false if self.has_blocks => (Kind::WithBlocks, true),
@@ -153,7 +154,11 @@ impl Predictor<'_> {
 
     /// Only a file of reserved places brings its attributes.
     fn link_eden(&mut self, op: &pb::LinkEden) -> Option<Prediction> {
-        let is_plain = op.pieces.is_none() && op.not_after == 0 && op.xattrs.is_empty() && !op.parks;
+        let is_plain = op.pieces.is_none()
+            && op.not_after == 0
+            && op.new_version.is_none()
+            && op.xattrs.is_empty()
+            && !op.parks;
         let contents = op.contents.as_ref().filter(|_| is_plain)?;
         let file = NewFile {
             directory: op.directory,

@@ -9,7 +9,7 @@ use eggs_proto::pb::{DirectoryPlaces, Entry, FormerKept, FormerParent, Versionin
 use eggs_proto::retention::ALL_TIME;
 use eggs_proto::{InodeId, Time};
 
-use super::{Ancestor, Inherited, Places, STEPS_MAX, Said, above, kept_after};
+use super::{Ancestor, Inherited, LinkPlaces, Places, STEPS_MAX, Said, above, kept_after};
 
 /// A policy `versioning`, and a value of `noncurrent` that goes with it.
 #[derive(Debug, Clone, PartialEq)]
@@ -30,6 +30,10 @@ impl Noncurrent {
         noncurrent
     }
 
+    fn of_everything() -> Noncurrent {
+        Noncurrent::new(&Versioning { changes: vec![0], ends_at: 0 }, ALL_TIME)
+    }
+
     fn add(&mut self, versioning: &Versioning, time: Said) {
         let time = Said { ends: time.ends.min(versioning.ends()), ..time };
         let was_set_there = versioning.changes.first().is_some_and(|&first| first < time.left.0);
@@ -46,8 +50,11 @@ impl Noncurrent {
 
     /// Until when a dead entry is kept as a version. Unset if it is not one.
     pub fn keeps_until(&self, entry: &Entry) -> Time {
-        let keeps =
-            |keeper: &&Keeper| entry.created_at < keeper.time.left.0 && keeper.versioning.has_kept(entry);
+        let keeps = |keeper: &&Keeper| {
+            entry.created_at < keeper.time.left.0
+                && !entry.is_dropped_until(keeper.time.left)
+                && keeper.versioning.has_kept(entry)
+        };
         let until =
             |keeper: &Keeper| keeper.time.ends.min(kept_after(keeper.time.value, Time(entry.died_at)));
         self.0.iter().filter(keeps).map(until).max().unwrap_or_default()
@@ -105,7 +112,7 @@ impl Places {
         let mut seen = BTreeSet::new();
         while let Some(step) = waiting.pop() {
             if !is_whole || seen.len() >= STEPS_MAX {
-                return Noncurrent::new(&Versioning { changes: vec![0], ends_at: 0 }, ALL_TIME);
+                return Noncurrent::of_everything();
             }
             let Some(Some(place)) = self.known.get(&step.directory) else { continue };
             if !seen.insert(step) {
@@ -123,6 +130,23 @@ impl Places {
             }
         }
         found
+    }
+
+    /// What keeps the old versions of a file with hard links: the policies of all places where it has or had names.
+    pub(super) fn noncurrent_of_anchor(&self, anchor: InodeId) -> Noncurrent {
+        let Some(LinkPlaces { directories, .. }) =
+            self.link_places.as_ref().filter(|known| known.anchor == anchor)
+        else {
+            let may_have_versions = self.longest.is_none_or(|longest| longest.has_versioning);
+            return if may_have_versions { Noncurrent::of_everything() } else { Noncurrent::default() };
+        };
+        let mut all = Noncurrent::default();
+        for keeper in
+            directories.iter().flat_map(|(&directory, &until)| self.noncurrent((directory, until)).0)
+        {
+            all.add(&keeper.versioning, keeper.time);
+        }
+        all
     }
 
     /// The values of `noncurrent` on a way that has reached a directory with `versioning`.
@@ -150,7 +174,7 @@ impl Places {
     }
 }
 
-fn versioning(place: &DirectoryPlaces) -> Option<&Versioning> {
+pub(super) fn versioning(place: &DirectoryPlaces) -> Option<&Versioning> {
     place.retention.as_ref()?.versioning.as_ref()
 }
 

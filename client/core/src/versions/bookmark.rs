@@ -4,14 +4,14 @@ use std::fmt;
 
 use eggs_proto::Time;
 
-use super::{KeyVersion, VersionId};
+use super::{KeyVersion, VersionId, number};
 
 /// Says which versions were listed, and which entries need not be read again. The default is the top of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bookmark {
     /// What became a version at this instant or later was listed.
     before: u64,
-    /// The living file that was listed, or 0. It may be older than dead versions, if its directory was moved here.
+    /// The number of the living version that was listed, or 0. It may be older than dead versions, if its directory was moved here.
     top: u64,
     pub(super) has_null: bool,
     /// The first and the last of the deaths that were read. A version that comes back and dies again has a later one.
@@ -37,7 +37,7 @@ impl Bookmark {
     pub fn after(mut self, version: &KeyVersion, now: Time) -> Bookmark {
         let mut before = version.since();
         if version.is_living() && version.is_latest {
-            self.top = version.entry.target;
+            self.top = number(&version.entry).0;
             before = before.max(now);
         }
         self.before = self.before.min(before.0);
@@ -64,7 +64,7 @@ impl Bookmark {
     }
 
     pub(super) fn has_listed(&self, version: &KeyVersion) -> bool {
-        version.since().0 >= self.before || version.entry.target == self.top
+        version.since().0 >= self.before || number(&version.entry).0 == self.top
     }
 
     pub(super) fn has_read(&self, died_at: u64) -> bool {

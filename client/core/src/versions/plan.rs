@@ -48,7 +48,8 @@ pub struct Dropping {
     pub ops: Vec<pb::DropVersion>,
     /// They drop only some of the versions that this one hides, so another plan must follow.
     pub is_partial: bool,
-    /// Brings the newest version back from a removed directory afterwards. If it fails, that stays under an implied marker.
+    /// The newest version cannot come back in place. From level 5 on, a copy of [`Planner::left`] stands in for it under the new name.
+    /// If this fails, it stays under an implied marker.
     pub undelete: Option<pb::UndeleteInode>,
 }
 
@@ -57,35 +58,42 @@ pub struct Dropping {
 pub struct Planner {
     id: VersionId,
     found: Option<KeyVersion>,
-    /// The newest stored version that stays.
+    /// The newest version that stays.
     left: Option<KeyVersion>,
     hidden: Vec<KeyVersion>,
+    /// The copies that stand in for the version, newest first.
+    stand_ins: Vec<KeyVersion>,
 }
 
 impl Planner {
     pub fn new(id: VersionId) -> Planner {
-        Planner { id, found: None, left: None, hidden: Vec::new() }
+        Planner { id, found: None, left: None, hidden: Vec::new(), stand_ins: Vec::new() }
     }
 
     /// Breaks when it has seen enough.
     pub fn take(&mut self, step: Step) -> ControlFlow<()> {
         match step {
             Step::Version(version) if version.id == self.id => self.found = Some(version),
-            Step::Version(version) if version.kind != Kind::ImpliedMarker && self.left.is_none() => {
+            Step::Version(version) if is_stored(&version) && self.left.is_none() => {
                 self.left = Some(version);
             }
-            Step::Passed(version) if self.id == VersionId::Null && !version.state().is_dropped => {
-                self.hidden.push(version);
+            Step::Passed(version) if version.id == self.id && !version.entry.is_dropped() => {
+                let list = if self.found.is_some() { &mut self.hidden } else { &mut self.stand_ins };
+                list.push(version);
             }
             Step::End => return ControlFlow::Break(()),
             _ => {}
         }
         let has_enough = match self.id {
             VersionId::Null => self.hidden.len() >= HIDDEN_MAX,
-            VersionId::Inode(_) => self.found.is_some() && self.left.is_some(),
-            VersionId::Implied(_) => self.left.is_some(),
+            VersionId::Inode(_) | VersionId::Implied(_) => self.found.is_some() && self.left.is_some(),
         };
         if has_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    /// The newest version that stays.
+    pub fn left(&self) -> Option<&KeyVersion> {
+        self.left.as_ref()
     }
 
     /// Drops only the `null` versions that a newer one hides.
@@ -102,16 +110,17 @@ impl Planner {
         if is_partial {
             return Plan::Drop(Box::new(plan));
         }
-        let is_stored = plan.version.kind != Kind::ImpliedMarker;
+        let is_stored = is_stored(&plan.version);
         if is_stored {
             plan.ops.push(drop_of(reader, &plan.version, self.left.as_ref()));
         }
+        plan.ops.extend(self.stand_ins.iter().rev().map(|copy| drop_of(reader, copy, self.left.as_ref())));
         let comes_back =
             |left: &KeyVersion| plan.version.is_latest && left.kind == Kind::File && !left.is_living();
         let Some(left) = self.left.filter(comes_back) else { return Plan::Drop(Box::new(plan)) };
         let Some(living) = reader.place().living else { return Plan::NeedsDirectory(Box::new(left)) };
-        match reader.free_name(&plan.version) {
-            Some(name) if left.directory == living => plan.revive(reader, &left, name),
+        match reader.free_name(plan.ops.last().and_then(pb::DropVersion::unlinked)) {
+            Some(name) if reader.can_revive(&left) => plan.revive(reader, &left, name),
             Some(name) if !would_become_null(reader, &left) => {
                 plan.undelete = Some(undelete(&left, living, name));
             }
@@ -127,7 +136,7 @@ impl Dropping {
     fn revive(&mut self, reader: &Reader, newest: &KeyVersion, revive_as: Bytes) {
         let directory = newest.directory.0;
         match self.ops.last_mut() {
-            Some(last) if last.directory == directory => last.revive_as = revive_as,
+            Some(last) if last.directory == directory && last.newest.is_some() => last.revive_as = revive_as,
             _ => self.ops.push(pb::DropVersion {
                 newest: Some(newest.to_wire()),
                 revive_as,
@@ -137,12 +146,19 @@ impl Dropping {
     }
 }
 
+/// The implied marker on top is not dropped: it goes when the file below it comes back.
+fn is_stored(version: &KeyVersion) -> bool {
+    version.kind != Kind::ImpliedMarker || !version.is_latest
+}
+
 /// The shard can check `staying` only if that is dead, and in the same directory.
 fn drop_of(reader: &Reader, version: &KeyVersion, staying: Option<&KeyVersion>) -> pb::DropVersion {
-    let newest = staying.filter(|staying| staying.directory == version.directory && !staying.is_living());
+    let newest =
+        staying.filter(|staying| staying.directory == version.directory && staying.entry.died_at != 0);
     pb::DropVersion {
         dropped: Some(version.to_wire()),
-        newest: newest.map(KeyVersion::to_wire),
+        part: reader.dropped_part(version),
+        newest: newest.map(KeyVersion::to_wire).filter(|newest| *newest != version.to_wire()),
         ..reader.seen_in(version.directory)
     }
 }

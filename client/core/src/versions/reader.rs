@@ -10,13 +10,11 @@ use bytes::Bytes;
 use eggs_proto::names::other_of_key;
 use eggs_proto::{InodeId, Time, pb};
 
-use super::{Bookmark, KeyVersion, Kind, Place, Stack, Step, VersionId, began_at, is_version, rank};
+use super::source::{Source, list_of};
+use super::{
+    Bookmark, KeyVersion, Kind, Place, Stack, Stay, Step, VersionId, identity, is_version, number, rank,
+};
 
-/// Most requests are about one of the newest versions.
-const FIRST_PAGE: u32 = 16;
-const PAGE_MAX: u32 = 512;
-/// Hosts of 0.3.0 list all names with the prefix. Only names that no key leads to can be between those of a key.
-const LIVING_PAGE: u32 = 4;
 /// How often the first pages are read again because the key has changed meanwhile. A key that changes all the time must be readable, too.
 const REREADS_MAX: usize = 2;
 
@@ -35,75 +33,10 @@ enum Phase {
 enum Wanted {
     All,
     After(VersionId),
+    /// Those below the implied marker with this number, which may be gone.
+    From(InodeId),
     /// The stored ones that became versions before this instant.
     Before(Time),
-}
-
-/// The deaths of one name in one directory.
-#[derive(Debug)]
-struct Source {
-    directory: InodeId,
-    name: Bytes,
-    /// Versions and dropped versions, newest first.
-    entries: VecDeque<pb::Entry>,
-    /// The deaths before this one were not read yet. `None`: all were read.
-    before: Option<u64>,
-    page: u32,
-    /// The latest death of whatever entry.
-    seen_until: u64,
-}
-
-impl Source {
-    fn new(directory: InodeId, name: Bytes) -> Source {
-        let entries = VecDeque::new();
-        Source { directory, name, entries, before: Some(u64::MAX), page: FIRST_PAGE, seen_until: 0 }
-    }
-
-    /// The request for the next page, once the last one is used up.
-    fn request(&self) -> Option<pb::List> {
-        let before = self.before.filter(|_| self.entries.is_empty())?;
-        Some(pb::List {
-            dead: true,
-            with_markers: true,
-            newest_first: true,
-            after_name: self.name.clone(),
-            after_died_at: before,
-            limit: self.page,
-            ..list_of(self.directory, vec![self.name.clone()])
-        })
-    }
-
-    fn take(&mut self, reply: pb::ListReply, place: &Place, now: Time, bookmark: &Bookmark) {
-        let Some(versioned) = &place.versioned else { return };
-        let last = match reply.entries.last() {
-            Some(last) if reply.looked_at.is_empty() => last.died_at,
-            _ => reply.looked_at_died_at,
-        };
-        let has_more = reply.more && Some(last) < self.before && Time(last) > began_at(versioned);
-        self.before = has_more.then_some(if bookmark.has_read(last) { bookmark.read_from } else { last });
-        self.page = (self.page * 4).min(PAGE_MAX);
-        for entry in reply.entries.into_iter().filter(|entry| entry.name == self.name) {
-            self.seen_until = self.seen_until.max(entry.died_at);
-            if bookmark.has_read(entry.died_at) {
-                continue;
-            }
-            if is_version(Some(versioned), &entry, now) || (entry.owned && entry.state().is_dropped) {
-                self.entries.push_back(entry);
-            }
-        }
-    }
-}
-
-/// `names` are in order.
-fn list_of(directory: InodeId, names: Vec<Bytes>) -> pb::List {
-    pb::List {
-        directory: directory.0,
-        prefix: names.first().cloned().unwrap_or_default(),
-        only: Some(pb::NamesWanted { names }),
-        want_attributes: true,
-        goes_on: true,
-        ..pb::List::default()
-    }
 }
 
 /// Call [`Reader::step`] until it ends, and answer each [`Step::Read`] with [`Reader::take`].
@@ -117,7 +50,12 @@ pub struct Reader {
     rereads: usize,
     /// Whatever has one of the names now.
     living: Vec<pb::Entry>,
+    stays: Vec<Stay>,
     sources: Vec<Source>,
+    /// These come before the entries of the sources.
+    next: VecDeque<(InodeId, pb::Entry)>,
+    /// The contents of a hard link, which come before all else.
+    anchor: Option<Source>,
     stack: Stack,
     wanted: Wanted,
     /// The caller needs no version between the newest and this one.
@@ -137,6 +75,9 @@ impl Reader {
         names.sort();
         let mut reader = Reader {
             phase: if place.living.is_some() { Phase::Living } else { Phase::Streaming },
+            stays: place.stays(),
+            next: VecDeque::new(),
+            anchor: None,
             place,
             names,
             now,
@@ -154,11 +95,19 @@ impl Reader {
         reader
     }
 
+    /// For a place whose directories may have been moved.
+    #[must_use]
+    pub fn with_stays(mut self, stays: Vec<Stay>) -> Reader {
+        self.stays = stays;
+        self.rewind_sources();
+        self
+    }
+
     /// Begins below a version, also if that was dropped since. If nothing is known of it any more, it begins at the top.
     #[must_use]
     pub fn after(self, id: VersionId) -> Reader {
         match id {
-            VersionId::Implied(_) => Reader { wanted: Wanted::Before(Time::MAX), ..self },
+            VersionId::Implied(file) => Reader { wanted: Wanted::From(file), ..self },
             _ => Reader { wanted: Wanted::After(id), ..self.seeking(id) },
         }
     }
@@ -200,7 +149,15 @@ impl Reader {
             Step::Version(version) => Some(&version.entry),
             _ => None,
         });
-        let waiting = self.sources.iter().filter_map(|source| source.entries.front()).chain(ready);
+        let link = self.anchor.iter().flat_map(|anchor| &anchor.link).map(|(_, link)| link);
+        let stand_ins = self.stack.stand_ins.iter().map(|copy| &copy.entry);
+        let waiting = self
+            .sources
+            .iter()
+            .flat_map(|source| source.entries.iter().take(2))
+            .chain(ready)
+            .chain(link)
+            .chain(stand_ins);
         let unread = self.sources.iter().filter_map(|source| source.before);
         let mut bookmark = self.bookmark;
         bookmark.read_from =
@@ -214,13 +171,22 @@ impl Reader {
             match (self.advance(), self.wanted) {
                 (Step::Version(version), Wanted::After(id)) if version.id == id => self.wanted = Wanted::All,
                 // Older versions may have been brought back since, so they are not all below it in the dead map.
-                (Step::Passed(version), Wanted::After(id)) if version.id == id => {
+                (Step::Passed(version), Wanted::After(id))
+                    if version.id == id && version.entry.at_key().stands_for == 0 =>
+                {
                     self.restart(Wanted::Before(version.since()));
                 }
+                (Step::Version(version) | Step::Passed(version), Wanted::From(file)) => {
+                    if number(&version.entry) == file {
+                        self.restart(Wanted::Before(version.entry.version_since().next()));
+                    }
+                }
+                (Step::End, Wanted::From(_)) => self.restart(Wanted::Before(Time::MAX)),
                 (Step::End, Wanted::After(_)) => self.restart(Wanted::All),
                 (Step::Version(_) | Step::Passed(_), Wanted::After(_)) => {}
                 (Step::Version(version), Wanted::Before(instant))
-                    if version.kind == Kind::ImpliedMarker || version.since() >= instant => {}
+                    if (version.kind == Kind::ImpliedMarker && version.is_latest)
+                        || version.since() >= instant => {}
                 (step, _) => return step,
             }
         }
@@ -230,16 +196,23 @@ impl Reader {
     pub fn take(&mut self, replies: Vec<pb::ListReply>) {
         if self.reads_living() {
             let entries = replies.into_iter().flat_map(|reply| reply.entries);
-            let entries = entries.filter(|entry| self.names.contains(&entry.name)).collect();
-            return self.take_living(entries);
+            let entries = entries.filter(|entry| self.names.contains(&entry.name));
+            let stay = self.living_stay();
+            return self.take_living(entries.filter_map(|entry| stay.clip(entry)).collect());
+        }
+        let Some(versioned) = &self.place.versioned else { return };
+        if let Some(anchor) = &mut self.anchor {
+            let reply = replies.into_iter().next().unwrap_or_default();
+            return anchor.take(reply, versioned, self.now, &Bookmark::default());
         }
         let mut entries = replies.iter().flat_map(|reply| &reply.entries);
-        let has_departed = entries.any(|entry| !entry.owned && InodeId(entry.target).is_file());
+        let has_departed = entries.any(|entry| {
+            entry.died_at != 0 && !entry.owned && !entry.at_key().has_left && InodeId(entry.target).is_file()
+        });
         self.has_met_departed |= has_departed;
-        let asked =
-            self.sources.iter_mut().filter(|source| source.entries.is_empty() && source.before.is_some());
+        let asked = self.sources.iter_mut().filter(|source| source.needs_page());
         for (source, reply) in asked.zip(replies) {
-            source.take(reply, &self.place, self.now, &self.bookmark);
+            source.take(reply, versioned, self.now, &self.bookmark);
         }
         if self.phase == Phase::FirstPages {
             self.phase = Phase::LivingAgain;
@@ -251,7 +224,9 @@ impl Reader {
     /// Returns the sought version once, when the first pages did not have it. In place of answering a [`Step::Read`], the caller may then
     /// look for its entry in another way, and call [`Reader::skip_to`] or [`Reader::skip_all`].
     pub fn take_sought(&mut self) -> Option<InodeId> {
-        self.sought.take_if(|_| self.stack.has_top)
+        // Where directories have moved, the deaths are not in the order of the versions.
+        let is_plain = self.anchor.is_none() && self.stays.iter().all(|stay| stay.time.lasts());
+        self.sought.take_if(|_| self.stack.has_top && is_plain)
     }
 
     /// Goes on at this dead entry, unless a `null` version may be above it, which would hide those below.
@@ -290,7 +265,7 @@ impl Reader {
     /// A drop in a directory that says only which deaths were read there.
     pub(super) fn seen_in(&self, directory: InodeId) -> pb::DropVersion {
         let seen_until = |name: Option<&Bytes>| {
-            let mut sources = self.sources.iter().filter(|source| source.directory == directory);
+            let mut sources = self.sources.iter().filter(|source| source.stay.directory == directory);
             sources.find(|source| Some(&source.name) == name).map_or(0, |source| source.seen_until)
         };
         pb::DropVersion {
@@ -301,9 +276,10 @@ impl Reader {
         }
     }
 
-    /// The name under which a file can come back when `dropped` goes. It is the second only while a directory has the first.
-    pub(super) fn free_name(&self, dropped: &KeyVersion) -> Option<Bytes> {
-        let staying = self.living.iter().filter(|entry| entry.target != dropped.entry.target);
+    /// The name under which a file can come back when `unlinked` goes. It is the second only while a directory has the first.
+    pub(super) fn free_name(&self, unlinked: Option<&pb::VersionEntry>) -> Option<Bytes> {
+        let staying =
+            self.living.iter().filter(|entry| unlinked.is_none_or(|unlinked| unlinked.name != entry.name));
         match Vec::from_iter(staying)[..] {
             [] => self.names.first().cloned(),
             [entry] if InodeId(entry.target).is_directory() => {
@@ -313,32 +289,84 @@ impl Reader {
         }
     }
 
+    /// The part of its entry that the drop of a version covers. `None`: all of it.
+    pub(super) fn dropped_part(&self, version: &KeyVersion) -> Option<pb::Interval> {
+        let since = version.since().0;
+        if version.kind == Kind::ImpliedMarker {
+            return Some(pb::Interval { since, until: since });
+        }
+        let part = version.entry.part?;
+        let life = version.entry.life();
+        let stay = self
+            .stays
+            .iter()
+            .find(|stay| stay.directory == version.directory && stay.time.within(part) == part);
+        Some(stay.map_or(part, |stay| stay.widen(part, life))).filter(|&part| part != life)
+    }
+
+    /// Whether the entry of an old version can live again where it is.
+    pub(super) fn can_revive(&self, version: &KeyVersion) -> bool {
+        let stay = self.living_stay();
+        let entry = &version.entry;
+        let is_here = version.directory == stay.directory && stay.time.since <= version.since().0;
+        is_here && entry.owned && entry.version_until().0 == entry.died_at
+    }
+
+    fn living_stay(&self) -> Stay {
+        let living = self.place.living.unwrap_or_default();
+        let stay = self.stays.iter().find(|stay| stay.directory == living && stay.time.lasts());
+        stay.copied().unwrap_or(Stay::always(living))
+    }
+
     fn reads_living(&self) -> bool {
         matches!(self.phase, Phase::Living | Phase::LivingAgain | Phase::Revived)
     }
 
     fn advance(&mut self) -> Step {
         if let Some(directory) = self.place.living.filter(|_| self.reads_living()) {
-            return Step::Read(vec![pb::List {
-                limit: LIVING_PAGE,
-                ..list_of(directory, self.names.clone())
-            }]);
+            return Step::Read(vec![list_of(directory, self.names.clone())]);
         }
         loop {
             if let Some(step) = self.stack.ready.pop_front() {
                 return step;
+            }
+            if let Some(request) = self.anchor.as_ref().and_then(Source::request) {
+                return Step::Read(vec![request]);
+            }
+            if self.push_next() {
+                continue;
             }
             let requests = Vec::from_iter(self.sources.iter().filter_map(Source::request));
             if !requests.is_empty() {
                 return Step::Read(requests);
             }
             let newest = self.sources.iter_mut().max_by_key(|source| source.entries.front().map(rank));
-            let next = newest.and_then(|source| Some((source.directory, source.entries.pop_front()?)));
-            let Some((directory, entry)) = next else { return Step::End };
-            if self.living.iter().all(|living| living.target != entry.target) {
-                self.push(directory, entry);
+            match newest.and_then(|source| Some((source.stay.directory, source.entries.pop_front()?))) {
+                Some((_, entry)) if self.living.iter().any(|living| identity(living) == identity(&entry)) => {
+                }
+                Some(next) => self.next.push_back(next),
+                None if self.stack.stand_ins.is_empty() => return Step::End,
+                None => self.stack.flush(),
             }
         }
+    }
+
+    /// Takes the next entry that waits, or the next contents of a hard link. Returns false if there is neither.
+    fn push_next(&mut self) -> bool {
+        if let Some(anchor) = &mut self.anchor {
+            match anchor.link.as_ref().zip(anchor.entries.pop_front()) {
+                Some((&(directory, _), entry)) => self.push(directory, entry),
+                None => self.anchor = None,
+            }
+            return true;
+        }
+        let Some((directory, entry)) = self.next.pop_front() else { return false };
+        self.anchor = Source::of_link(directory, &entry)
+            .filter(|_| self.place.versioned.is_some() && !entry.is_dropped());
+        if self.anchor.is_none() {
+            self.push(directory, entry);
+        }
+        true
     }
 
     fn take_living(&mut self, entries: Vec<pb::Entry>) {
@@ -366,7 +394,7 @@ impl Reader {
             |entry: &pb::Entry| is_version(None, entry, self.now) && entry.version_since() < self.oldest;
         if let Some((directory, entry)) = self.place.living.zip(entries.into_iter().find(is_ahead)) {
             self.living.push(entry.clone());
-            self.push(directory, entry);
+            self.next.push_back((directory, entry));
         }
     }
 
@@ -375,34 +403,33 @@ impl Reader {
         self.phase = Phase::Streaming;
         let Some(directory) = self.place.living else { return };
         let dead = self.sources.iter().flat_map(|source| &source.entries);
-        before.retain(|old| dead.clone().chain(&self.living).all(|entry| entry.target != old.target));
+        before.retain(|old| dead.clone().chain(&self.living).all(|entry| identity(entry) != identity(old)));
         let mut files = self.living.clone();
         files.sort_by_key(|entry| Reverse(rank(entry)));
         files.append(&mut before);
         files.retain(|entry| is_version(None, entry, self.now));
-        for entry in files {
-            self.push(directory, entry);
-        }
+        self.next.extend(files.into_iter().map(|entry| (directory, entry)));
     }
 
     fn push(&mut self, directory: InodeId, entry: pb::Entry) {
-        self.sought.take_if(|sought| sought.0 == entry.target);
-        if !entry.state().is_dropped {
+        self.sought.take_if(|sought| *sought == number(&entry));
+        if !entry.is_dropped() {
             self.oldest = self.oldest.min(entry.version_since());
         }
-        self.stack.has_top |= entry.died_at != 0 && self.bookmark.is_below_top();
+        self.stack.has_top |= entry.version_until() != Time::MAX && self.bookmark.is_below_top();
         self.stack.push(KeyVersion::of(self.place.versioned.as_ref(), directory, entry));
     }
 
     fn rewind_sources(&mut self) {
         self.sources.clear();
-        for directory in self.place.directories() {
-            self.sources.extend(self.names.iter().map(|name| Source::new(directory, name.clone())));
+        for &stay in &self.stays {
+            self.sources.extend(self.names.iter().map(|name| Source::new(stay, name.clone())));
         }
     }
 
     fn restart(&mut self, wanted: Wanted) {
         let name = self.names[0].clone();
-        *self = Reader { wanted, ..Reader::new(std::mem::take(&mut self.place), name, self.now) };
+        let reader = Reader::new(std::mem::take(&mut self.place), name, self.now);
+        *self = Reader { wanted, ..reader.with_stays(std::mem::take(&mut self.stays)) };
     }
 }

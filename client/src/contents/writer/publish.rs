@@ -202,7 +202,15 @@ impl FileWriter {
         }
         let (appends, expected) = (self.eden.appends && !expected.is_null(), expected.0);
         let file = pb::PutSmall { is_of_upload: self.eden.is_of_upload, ..file };
-        let op = write_op::Op::PutSmall(pb::PutSmall { more, replace, expected, pieces, appends, ..file });
+        let op = write_op::Op::PutSmall(pb::PutSmall {
+            more,
+            replace,
+            expected,
+            pieces,
+            appends,
+            new_version: self.eden.new_version,
+            ..file
+        });
         (sum.unwrap_or_else(|| Crc::of(&self.buffer)), op)
     }
 
@@ -210,7 +218,12 @@ impl FileWriter {
     async fn queue(&self, replace: Replace, expected: InodeId) -> Result<Option<Published>> {
         let (shared, eden) = (&self.directory.client.shared, &self.eden);
         let is_short = !eden.has_begun() && self.buffer.len() as u64 <= SMALL_FILE_BYTES_MAX;
-        if !is_short || eden.fence.is_some() || eden.more.afterwards.is_some() || !shared.defers() {
+        if !is_short
+            || eden.fence.is_some()
+            || eden.new_version.is_some()
+            || eden.more.afterwards.is_some()
+            || !shared.defers()
+        {
             return Ok(None);
         }
         // The shard may refuse it, which a program must hear before it is told that the file is written.

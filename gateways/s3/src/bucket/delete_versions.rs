@@ -124,7 +124,7 @@ impl Bucket {
             return;
         }
         let Ok(found) = self.key_place(path).await else { return };
-        let drops = names.iter().map(|name| self.caller.client.drop_hidden_versions(&found.place, name));
+        let drops = names.iter().map(|name| self.internal().drop_hidden_versions(&found, name));
         let mut drops = stream::iter(Vec::from_iter(drops)).buffer_unordered(DROPS_IN_FLIGHT);
         while let Some(dropped) = drops.next().await {
             if let Err(error) = dropped {
@@ -151,7 +151,7 @@ impl Bucket {
             return Ok(Deleted::Version(id));
         }
         let dropped = self.drop_version(key, id, expected).await;
-        let has_unlinked = matches!(&dropped, Ok(Some(version)) if version.is_living());
+        let has_unlinked = matches!(&dropped, Ok(Some(version)) if version.is_latest && !version.is_marker());
         self.prune(&key.directories, if has_unlinked { Prune::Emptied } else { Prune::Implied }).await;
         let was_marker = dropped?.is_some_and(|version| version.is_marker());
         Ok(if was_marker { Deleted::Marker(id) } else { Deleted::Version(id) })
@@ -166,7 +166,7 @@ impl Bucket {
         let Some(name) = &key.file else { return Ok(None) };
         for _ in 0..TRIES_MAX {
             let found = self.key_place(&key.directories).await?;
-            match self.caller.client.drop_version(&found.place, name, id, expected).await {
+            match self.internal().drop_version(&found, name, id, expected).await {
                 Ok(Dropped::Missing) => return Ok(None),
                 Ok(Dropped::Done(version)) => return Ok(Some(version)),
                 Ok(Dropped::NeedsDirectory(removed)) => {

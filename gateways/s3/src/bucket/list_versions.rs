@@ -110,8 +110,7 @@ impl Bucket {
         if !version.is_marker() {
             let metadata = if_found(self.caller.client.version_metadata(&version).await)?;
             let Some(metadata) = metadata.filter(Metadata::is_file) else { return Ok(None) };
-            let object = Object::new(Metadata { created_at: version.since(), ..metadata });
-            listed.modified = object.modified();
+            let object = Object::new(super::modified::of_version(metadata, version.since()));
             listed.object = Some(object);
         }
         Ok(Some(Item::Object(key, listed)))

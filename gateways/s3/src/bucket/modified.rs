@@ -24,6 +24,11 @@ pub(super) fn dated(mut found: Metadata, named_at: Time) -> Metadata {
     found
 }
 
+/// A version keeps its time, whatever happens to its file later.
+pub(super) fn of_version(file: Metadata, since: Time) -> Metadata {
+    Metadata { created_at: since, changed_at: since, ..file }
+}
+
 impl Object {
     pub fn modified(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_nanos(self.modified_at().0)

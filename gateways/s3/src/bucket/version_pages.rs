@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use eggs_client::key_versions::{Bookmark, KeyVersion, Place, VersionId, began_at, versions_of};
+use eggs_client::key_versions::{Bookmark, KeyVersion, Place, Stay, VersionId, began_at, versions_of};
 use eggs_client::{InodeId, KeyPlace, ListOptions, Listing, Metadata, Time};
 use eggs_proto::pb;
 use eggs_s3_core::key;
@@ -24,6 +24,8 @@ use crate::error::{InS3 as _, if_found};
 
 /// Many entries are not versions, so even a short list reads this many of each map.
 const ENTRIES_MIN: usize = 128;
+/// Of each key with hard links. The lister asks for more when it gets there.
+const FIRST_VERSIONS: usize = 8;
 
 /// Whether the caller may see the directories that have versioning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +43,7 @@ pub(super) enum Entry {
 
 type Key = Versions<Entry>;
 type Named = (Bytes, Node<Key>);
-type InDirectory = (InodeId, pb::Entry);
+type InDirectory = (Stay, pb::Entry);
 
 /// A name that leads or led to directories.
 #[derive(Debug, Clone)]
@@ -84,6 +86,8 @@ fn with_marker((version, bookmark): (KeyVersion, Bookmark)) -> (Entry, String) {
 /// Takes all entries of a key.
 fn whole_key(place: &Place, entries: Vec<InDirectory>, now: Time) -> Key {
     let mut bookmark = Bookmark::default();
+    let entries =
+        entries.into_iter().filter_map(|(stay, entry)| Some((stay.directory, stay.clip(entry)?))).collect();
     let read = versions_of(place.versioned.as_ref(), now, entries).into_iter().map(|version| {
         bookmark = bookmark.after(&version, now);
         with_marker((version, bookmark))
@@ -91,11 +95,10 @@ fn whole_key(place: &Place, entries: Vec<InDirectory>, now: Time) -> Key {
     Versions { read: read.collect(), rest: None }
 }
 
-async fn first_page(mut listing: Listing) -> S3Result<MapPage<InDirectory>> {
-    let directory = listing.directory();
+async fn first_page(stay: Stay, mut listing: Listing) -> S3Result<MapPage<InDirectory>> {
     while let Some(entries) = if_found(listing.next_entries().await)? {
         if !entries.is_empty() || listing.has_ended() {
-            let entries = entries.into_iter().map(|entry| (entry.name.clone(), (directory, entry)));
+            let entries = entries.into_iter().map(|entry| (entry.name.clone(), (stay, entry)));
             return Ok(MapPage { entries: entries.collect(), has_more: !listing.has_ended() });
         }
     }
@@ -214,20 +217,30 @@ impl<'a> Pages<'a> {
     }
 
     async fn versioned_page(&self, here: &Arc<KeyPlace>, read: &Read) -> S3Result<Page<Key>> {
-        let maps = self.maps(&here.place, read).await?;
-        let is_empty = maps.iter().flat_map(|map| &map.entries).all(|(_, (_, entry))| entry.died_at != 0);
+        let maps = self.maps(here, read).await?;
+        let is_empty = maps
+            .iter()
+            .flat_map(|map| &map.entries)
+            .all(|(_, (stay, entry))| entry.died_at != 0 || !stay.time.lasts());
         let Merged { whole, cut } = by_key(maps);
         let earlier = Vec::from_iter(read.earlier.iter().map(|name| self.directory_named(here, name)));
         let mut entries = try_join_all(earlier).await?;
         let now = self.bucket.caller.client.now();
+        let mut linked = Vec::new();
         for (name, found) in whole {
             entries.extend(self.directory_among(here, &name, &found).map(|node| (name.clone(), node)));
-            entries.push((name, whole_key(&here.place, found, now).into_node()));
+            if found.iter().any(|(_, entry)| InodeId(entry.target).is_link()) {
+                linked.push(self.linked_key(here, name));
+            } else {
+                entries.push((name, whole_key(&here.place, found, now).into_node()));
+            }
         }
+        entries.extend(stream::iter(linked).buffered(SEARCHES_IN_FLIGHT).try_collect::<Vec<_>>().await?);
+        entries[read.earlier.len()..].sort_by(|one, other| one.0.cmp(&other.0));
         let has_more = cut.is_some();
         if let Some(cut) = cut {
             if key::of_name(&cut.name, false).is_some() {
-                let versions = self.versions(&here.place, &cut.name, Bookmark::default(), read.limit);
+                let versions = self.versions(here, &cut.name, Bookmark::default(), read.limit);
                 let (versions, directory) =
                     tokio::try_join!(versions, self.directory_named(here, &cut.name))?;
                 entries.extend([directory, (cut.name.clone(), versions.into_node())]);
@@ -237,8 +250,14 @@ impl<'a> Pages<'a> {
         Ok(Page { entries, has_more, is_empty })
     }
 
+    /// The versions behind hard links are in their anchors, so such a key is read by itself.
+    async fn linked_key(&self, here: &KeyPlace, name: Bytes) -> S3Result<Named> {
+        let versions = self.versions(here, &name, Bookmark::default(), FIRST_VERSIONS).await?;
+        Ok((name, versions.into_node()))
+    }
+
     /// A page of each map. The living one is read before and after the others, since files move between them in both directions.
-    async fn maps(&self, place: &Place, read: &Read) -> S3Result<Vec<MapPage<InDirectory>>> {
+    async fn maps(&self, place: &KeyPlace, read: &Read) -> S3Result<Vec<MapPage<InDirectory>>> {
         let client = &self.bucket.caller.client;
         let options = |limit: usize| ListOptions {
             prefix: read.prefix.clone(),
@@ -247,14 +266,25 @@ impl<'a> Pages<'a> {
             page: limit.max(ENTRIES_MIN) as u32,
             ..ListOptions::default()
         };
-        let dead = ListOptions { dead: true, ..options(read.limit / (1 + place.removed.len())) };
-        let dead = place.directories().map(|directory| client.list_inode(directory, dead.clone()));
-        let dead = Vec::from_iter(dead.map(|listing| first_page(listing.with_markers().newest_first())));
-        let Some(living) = place.living else { return try_join_all(dead).await };
-        let mut maps = vec![first_page(client.list_inode(living, options(read.limit))).await?];
-        maps.extend(try_join_all(dead).await?);
-        let again = ListOptions { attributes: false, ..options(read.limit) };
-        maps.push(first_page(client.list_inode(living, again)).await?);
+        let stays = self.bucket.internal().stays(place);
+        let share = options(read.limit / stays.len().max(1));
+        let page = |stay: Stay, options| first_page(stay, client.list_inode(stay.directory, options));
+        let living = stays
+            .iter()
+            .copied()
+            .find(|stay| Some(stay.directory) == place.place.living && stay.time.lasts());
+        let moved = stays.iter().filter(|stay| !stay.time.lasts()).map(|&stay| page(stay, share.clone()));
+        let first =
+            Vec::from_iter(living.map(|stay| page(stay, options(read.limit))).into_iter().chain(moved));
+        let mut maps = try_join_all(first).await?;
+        let dead = |&stay: &Stay| {
+            let listing = client.list_inode(stay.directory, ListOptions { dead: true, ..share.clone() });
+            first_page(stay, listing.with_markers().newest_first())
+        };
+        maps.extend(try_join_all(Vec::from_iter(stays.iter().map(dead))).await?);
+        if let Some(living) = living {
+            maps.push(page(living, ListOptions { attributes: false, ..options(read.limit) }).await?);
+        }
         Ok(maps)
     }
 
@@ -266,25 +296,26 @@ impl<'a> Pages<'a> {
         found: &[InDirectory],
     ) -> Option<Node<Key>> {
         let began = began_at(here.place.versioned.as_ref()?);
-        let entries = found.iter().map(|(_, entry)| entry);
-        let mut directories =
-            entries.filter(|entry| entry.name == name && InodeId(entry.target).is_directory());
-        let living = directories.clone().find(|entry| entry.died_at == 0).map(|entry| InodeId(entry.target));
-        let has_any =
-            living.is_some() || directories.any(|entry| entry.owned && Time(entry.died_at) >= began);
+        let named = found.iter().filter(|(_, entry)| entry.name == name && entry.version_until() >= began);
+        let directories =
+            Vec::from_iter(named.filter_map(|(above, entry)| Some((above.below(entry)?, entry))));
+        let living = directories.iter().find(|(stay, entry)| stay.time.lasts() && entry.died_at == 0);
+        let living = living.map(|(stay, _)| stay.directory);
+        let has_any = !directories.is_empty();
         has_any.then(|| Node::Directory(self.number(here, name, living), Shown::Never))
     }
 
     async fn directory_named(&self, here: &Arc<KeyPlace>, name: &Bytes) -> S3Result<Named> {
-        let Place { living, removed, .. } = here.below(name).await.s3()?.place;
-        if living.is_none() && removed.is_empty() {
+        let below = here.below(name).await.s3()?;
+        let living = below.place.living;
+        if living.is_none() && self.bucket.internal().stays(&below).is_empty() {
             return Ok((name.clone(), Node::Other));
         }
         Ok((name.clone(), Node::Directory(self.number(here, name, living), Shown::Never)))
     }
 
-    async fn versions(&self, place: &Place, name: &Bytes, after: Bookmark, limit: usize) -> S3Result<Key> {
-        let some = self.bucket.caller.client.some_versions(place, name, after, limit).await.s3()?;
+    async fn versions(&self, place: &KeyPlace, name: &Bytes, after: Bookmark, limit: usize) -> S3Result<Key> {
+        let some = self.bucket.internal().some_versions(place, name, after, limit).await.s3()?;
         let read = some.versions.into_iter().map(with_marker).collect();
         Ok(Versions { read, rest: some.rest.map(|rest| rest.to_string()) })
     }
@@ -300,15 +331,15 @@ impl<'a> Pages<'a> {
         }
         self.check_history(&here.place)?;
         if let Some(bookmark) = Bookmark::parse(&after.version) {
-            return self.versions(&here.place, &name, bookmark, limit).await;
+            return self.versions(&here, &name, bookmark, limit).await;
         }
         let id = parse_id(&after.version)?;
         if here.place.versioned.is_none() {
             return Ok(Key::default());
         }
-        let next = self.bucket.caller.client.key_versions(&here.place, &name, Some(id)).next().await.s3()?;
+        let next = self.bucket.internal().key_versions(&here, &name, Some(id)).next().await.s3()?;
         let Some(next) = next else { return Ok(Key::default()) };
-        self.versions(&here.place, &name, Bookmark::at(&next), limit).await
+        self.versions(&here, &name, Bookmark::at(&next), limit).await
     }
 
     /// Finds out which living directories are objects themselves.

@@ -1,14 +1,17 @@
 //! Finds the versions of a key. They are entries of its directories, also of removed ones (ADR 0080).
 
 use bytes::Bytes;
+use eggs_client::internal::Internal;
 use eggs_client::key_versions::{KeyVersion, VersionId};
-use eggs_client::{Directory, KeyPlace, Metadata};
+use eggs_client::{Directory, KeyPlace};
 use eggs_proto::versions::Versioned;
+use eggs_proto::{InodeId, Time};
 use eggs_s3_core::key::Key;
 use http::header::{ALLOW, CONTENT_TYPE, LAST_MODIFIED};
 use http::{HeaderMap, HeaderValue};
 use s3s::{S3Error, S3Result, s3_error};
 
+use super::modified;
 use super::{Bucket, Found, Object, Search};
 use crate::callers::{ANONYMOUS, Callers};
 use crate::error::{InS3 as _, if_found};
@@ -29,6 +32,18 @@ pub fn parse_id(text: &str) -> S3Result<VersionId> {
 }
 
 impl Found {
+    /// Whether the living entry alone says which version it is. The key has led to it since `named_at`.
+    pub(super) fn has_plain_version(&self, named_at: Time) -> bool {
+        self.current
+            .as_ref()
+            .is_none_or(|current| named_at <= current.since() && !InodeId(current.entry.target).is_link())
+            && !self.is_stand_in()
+    }
+
+    fn is_stand_in(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| current.entry.at_key().stands_for != 0)
+    }
+
     pub fn id(&self) -> VersionId {
         self.version.as_ref().map_or(VersionId::Null, |version| version.id)
     }
@@ -61,7 +76,31 @@ impl Bucket {
 
     /// The living and the removed directories that these names lead to.
     pub(super) async fn key_place(&self, names: &[Bytes]) -> S3Result<KeyPlace> {
-        self.top().await?.key_place(names).await.s3()
+        let path = [std::slice::from_ref(&self.name), names].concat();
+        let (top, place) = tokio::join!(self.top(), self.internal().key_place(&self.caller.root, &path));
+        top.and(place.s3())
+    }
+
+    pub(super) fn internal(&self) -> Internal<'_> {
+        Internal(&self.caller.client)
+    }
+
+    /// Finds out which version an object is. It may have been replaced meanwhile.
+    pub(super) async fn settle_id(&self, key: &Key, found: &mut Found) -> S3Result<()> {
+        let Some((name, current)) = key.file.as_ref().zip(found.current.as_ref()) else { return Ok(()) };
+        let file = found.object.metadata.inode.0;
+        let mut versions = self.internal().key_versions(&self.key_place(&key.directories).await?, name, None);
+        for _ in 0..super::TRIES_MAX {
+            let Some(version) = versions.next().await.s3()? else { break };
+            let contents = version.entry.attributes.as_ref().and_then(|attributes| attributes.linked);
+            let is_it = version.entry.target == current.entry.target
+                && contents.is_none_or(|linked| linked.version == file);
+            if !version.is_marker() && (is_it || version.since().0 == current.entry.at_key().stands_for) {
+                found.version = Some(version);
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// The object that a key has, or its version `id`. A marker is refused as a missing object is.
@@ -93,9 +132,11 @@ impl Bucket {
         opens: bool,
     ) -> S3Result<Version> {
         let Search { found, is_versioned } = self.search(key, opens).await?;
-        if let Some(mut found) = found.filter(|found| id.is_none_or(|id| id == found.id())) {
+        if let Some(mut found) =
+            found.filter(|found| id.is_none_or(|id| id == found.id() && !found.is_stand_in()))
+        {
             if let (Some(VersionId::Inode(_)), Some(version)) = (id, &found.version) {
-                found.object.metadata.created_at = version.since();
+                found.object.metadata = modified::of_version(found.object.metadata, version.since());
             }
             return Ok(Version::Object(Box::new(found)));
         }
@@ -114,8 +155,8 @@ impl Bucket {
     ) -> S3Result<Version> {
         let Some(name) = &key.file else { return Ok(Version::Missing) };
         let client = &self.caller.client;
-        let KeyPlace { place, living, .. } = self.key_place(&key.directories).await?;
-        let Some(version) = client.find_version(&place, name, id).await.s3()? else {
+        let place = self.key_place(&key.directories).await?;
+        let Some(version) = self.internal().find_version(&place, name, id).await.s3()? else {
             return Ok(Version::Missing);
         };
         if version.is_marker() {
@@ -126,16 +167,17 @@ impl Bucket {
         else {
             return Ok(Version::Missing);
         };
-        let directory = match living {
+        let directory = match place.living {
             Some(directory) => directory,
             None => self.reach(&key.directories, false).await?.directory,
         };
         Ok(Version::Object(Box::new(Found {
-            object: Object::new(Metadata { created_at: version.since(), ..metadata }),
+            object: Object::new(modified::of_version(metadata, version.since())),
             directory,
             name: Some(version.entry.name.clone()),
             reader,
             version: Some(version),
+            current: None,
         })))
     }
 }

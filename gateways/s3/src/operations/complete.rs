@@ -112,9 +112,9 @@ async fn complete_once(
             Ok(writer)
         };
         let written = written.await;
-        let written = bucket.publish(&key, &conditions, place, written).await?;
-        lock::apply(&call, upload.object.record.lock, &written.directory, &written.name, written.file)
-            .await?;
+        let written =
+            lock::publish(&call, upload.object.record.lock, (&bucket, &key, &conditions), place, written)
+                .await?;
         upload.end(&bucket).await?;
         let expiration = lifecycle::of_written(&bucket, &key_text, &written).await;
         let version_id = versioning::id_of_upload(written.id);

@@ -157,7 +157,7 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
     } else if key.file.is_none() && size == 0 && !conditions.limit_writes() {
         bucket.put_directory(&key.directories, xattrs).await?;
     } else {
-        let written = write(call, &bucket, &key, reader.as_ref(), xattrs).await?;
+        let written = Box::pin(write(call, &bucket, &key, reader.as_ref(), xattrs)).await?;
         version_id = versioning::id_of_upload(written.id);
         expiration = lifecycle::of_written(&bucket, &input.key, &written).await;
     }
@@ -212,9 +212,7 @@ async fn write(
         Ok(writer)
     };
     let written = written.await;
-    let written = bucket.publish(key, &conditions, place, written).await?;
-    lock::apply(call, asked, &written.directory, &written.name, written.file).await?;
-    Ok(written)
+    lock::publish(call, asked, (bucket, key, &conditions), place, written).await
 }
 
 pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<UploadPartCopyOutput> {

@@ -221,7 +221,7 @@ async fn by_id(
 
 /// Deletes an object. `None`: the key has got another one since it was found.
 async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<Option<Deleted>> {
-    let Found { object, directory, name, version, .. } = found;
+    let Found { object, directory, name, current, .. } = found;
     let Some(name) = name else {
         return bucket.delete_directory(&key.directories).await.map(|()| Some(Deleted::Plain));
     };
@@ -229,7 +229,9 @@ async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<O
     if Some(name) == key.file.as_ref() {
         second_name::settle(directory, name).await?;
     }
-    if let Some(version) = version.as_ref().filter(|_| bucket.versioned(directory).is_some()) {
+    if let Some(version) =
+        current.as_ref().or(found.version.as_ref()).filter(|_| bucket.versioned(directory).is_some())
+    {
         return bucket.delete_current_with_marker(key, directory, version).await;
     }
     if !unless_race(directory.unlink_expected(name, object.metadata.inode).await)? {

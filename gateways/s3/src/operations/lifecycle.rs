@@ -203,7 +203,7 @@ fn to_xml(rule: Rule) -> LifecycleRule {
 /// Says when an object expires. Directories and old versions do not.
 pub(super) async fn describe(call: &mut Call, bucket: &Bucket, key: &str, found: &Found) {
     let file = &found.object.metadata;
-    let is_living = found.version.as_ref().is_none_or(|version| version.entry.died_at == 0);
+    let is_living = found.version.as_ref().is_none_or(|version| version.is_latest);
     let modified_at = file.created_at.max(touched_at(file.mtime, file.changed_at));
     if file.is_file()
         && is_living

@@ -4,9 +4,12 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use eggs_client::FileWriter;
+use eggs_client::internal::Internal;
 use eggs_client::key_versions::KeyVersion;
 use eggs_client::{Directory, InodeId, Lifetime, LifetimeChange, LockChange, Refusal, Time};
 use eggs_proto::pb;
+use eggs_s3_core::conditions::Conditions;
 use eggs_s3_core::key::Key;
 use eggs_s3_core::lock::{self, Asked, COMPLIANCE, Period, Retention};
 use s3s::dto::*;
@@ -14,6 +17,7 @@ use s3s::{S3Result, s3_error};
 
 use super::{Call, versioning};
 use crate::bucket::Bucket;
+use crate::bucket::{Place, Written};
 use crate::error::InS3 as _;
 
 const MODE: &str = "x-amz-object-lock-mode";
@@ -78,6 +82,33 @@ pub(super) fn refuse_for_directory(call: &Call) -> S3Result<()> {
     }
 }
 
+/// Publishes a file with the lock that its upload has `asked` for, or with the default retention.
+pub(super) async fn publish(
+    call: &Call,
+    asked: Option<Asked>,
+    (bucket, key, conditions): (&Bucket, &Key, &Conditions<'_>),
+    place: Place,
+    mut written: S3Result<FileWriter>,
+) -> S3Result<Written> {
+    let mut is_locked = false;
+    if let Some((lock, writer)) = or_default(call, asked, &place.directory).zip(written.as_mut().ok()) {
+        let new =
+            pb::NewVersion { locked_until: lock.until, has_legal_hold: lock.has_legal_hold, stands_for: 0 };
+        is_locked = Internal(&call.caller.client).set_new_version(writer, new);
+    }
+    let written = bucket.publish(key, conditions, place, written).await?;
+    if !is_locked {
+        apply(call, asked, &written.directory, &written.name, written.file).await?;
+    }
+    Ok(written)
+}
+
+fn or_default(call: &Call, asked: Option<Asked>, directory: &Directory) -> Option<Asked> {
+    // After a long rest, the cluster may doubt a right clock. The request's signature has confirmed that of this host.
+    let now = call.caller.client.date().max(eggs_daemon::clock::wall());
+    Asked::or_default(asked, policy_of(directory), now)
+}
+
 /// Gives a file that was just published the lock that its upload has `asked` for, or the default retention.
 pub(super) async fn apply(
     call: &Call,
@@ -87,9 +118,7 @@ pub(super) async fn apply(
     file: InodeId,
 ) -> S3Result<()> {
     let client = &call.caller.client;
-    // After a long rest, the cluster may doubt a right clock. The request's signature has confirmed that of this host.
-    let now = client.date().max(eggs_daemon::clock::wall());
-    let Some(lock) = Asked::or_default(asked, policy_of(directory), now) else { return Ok(()) };
+    let Some(lock) = or_default(call, asked, directory) else { return Ok(()) };
     let mut change = LockChange::default().until(Time(lock.until));
     if lock.has_legal_hold {
         change = change.legal_hold(true);

@@ -78,8 +78,7 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
             Ok(writer)
         };
         let written = written.await;
-        let written = bucket.publish(&key, &conditions, place, written).await?;
-        lock::apply(call, asked, &written.directory, &written.name, written.file).await?;
+        let written = lock::publish(call, asked, (&bucket, &key, &conditions), place, written).await?;
         version_id = versioning::id_of_upload(written.id);
         expiration = lifecycle::of_written(&bucket, &input.key, &written).await;
     }

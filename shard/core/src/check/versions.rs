@@ -27,7 +27,7 @@ impl Checker<'_> {
     ) -> Result<(), TableError> {
         let Some(state) = row.version else { return Ok(()) };
         self.state(what, state, row.created_at);
-        if !row.owned || !InodeId(row.target).is_file() {
+        if !(row.owned || versions::has_left(row)) || !InodeId(row.target).is_file() {
             self.find(29, format_args!("{what}, has a version state, and does not own a regular file"));
         }
         if !state.is_marker {

@@ -13,7 +13,7 @@ use crate::dead_edges::Death;
 use crate::edges::{not_locked, quoted};
 use crate::ops::undelete;
 use crate::versions::{self, Version, is_same_key};
-use crate::{departed, schema};
+use crate::{departed, key_states, schema};
 
 /// Deaths of a name that are read to find one that the writer has missed. Only those that may be hidden from it are passed over.
 const DEATHS_READ: usize = 64;
@@ -25,12 +25,13 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answ
         true => context.directory(op.directory)?,
         false => context.directory_of_versions(op.directory)?,
     };
-    let dropped = op.dropped.as_ref().map(|entry| context.version(directory, entry)).transpose()?;
-    context.check_unlocked(dropped.as_ref().map(Version::state))?;
-    let freed = match dropped {
-        Some(Version::Living(name, _)) => Some(name),
-        _ => None,
-    };
+    let mut dropped = op.dropped.as_ref().map(|entry| context.version(directory, entry)).transpose()?;
+    let is_implied_marker = op.part.is_some_and(pb::Interval::is_empty);
+    context.check_unlocked(dropped.as_ref().map(Version::state).filter(|_| !is_implied_marker))?;
+    if let Some((version, part)) = dropped.as_mut().zip(op.part) {
+        *version.dropped() = key_states::with_dropped(version.dropped(), part)?;
+    }
+    let freed = op.unlinked().map(|entry| &entry.name[..]);
     let mut newest = None;
     if !keeps_object(context, directory, key, freed)? {
         check_seen(context, (directory, &row), key, op)?;
@@ -39,11 +40,12 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answ
     let revived = if revives { Some(revivable(context, op, newest, freed)?) } else { None };
 
     if let Some(dropped) = dropped {
-        mark_dropped(context, directory, dropped)?;
+        mark_dropped(context, op, dropped)?;
     }
     if let Some((death, dead)) = revived {
         let state = versions::as_same_version(dead.version, dead.created_at);
         undelete::revive(context, death, &dead, &op.revive_as, state)?;
+        context.continue_version(death, &op.revive_as)?;
     }
     // The collector may have planned to keep these entries for much longer.
     context.has_buried = false;
@@ -61,6 +63,9 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answ
 fn check_request(op: &pb::DropVersion) -> Result<&[u8], pb::Error> {
     let malformed = |what: &str| Err(ShardError::Malformed.with(what));
     let revives = !op.revive_as.is_empty();
+    if op.part.is_some_and(|part| part.since > part.until || part.since == u64::MAX) {
+        return malformed("an interval that ends before it begins");
+    }
     let key = match (&op.dropped, &op.newest) {
         (_, None) if revives => return malformed("no version to bring back"),
         (Some(dropped), _) => &dropped.name,
@@ -135,6 +140,9 @@ fn revivable<'a>(
 ) -> Result<(Death<'a>, pb::DeadEdgeRow), Stop> {
     let changed = || Stop::from(ShardError::Changed.with(quoted(&op.revive_as)));
     let Some(Version::Dead(death, row)) = newest else { return Err(changed()) };
+    if !row.owned {
+        return Err(changed());
+    }
     if versions::is_marker(&row) {
         return Err(ShardError::Malformed.with("a delete marker cannot be brought back").into());
     }
@@ -149,13 +157,16 @@ fn revivable<'a>(
 
 fn mark_dropped(
     context: &mut Context<'_, '_>,
-    directory: InodeId,
+    op: &pb::DropVersion,
     version: Version<'_>,
 ) -> Result<(), TableError> {
-    let state = pb::VersionState { is_dropped: true, ..version.state() };
-    let Version::Living(name, row) = version else {
-        return context.set_version_state(directory, version, state);
-    };
-    let row = pb::EdgeRow { version: Some(state), ..row };
-    context.unlink(directory, name, &row, true, context.time, None)
+    let directory = InodeId(op.directory);
+    let state = pb::VersionState { is_dropped: op.part.is_none(), ..version.state() };
+    match version {
+        Version::Living(name, row) if op.unlinked().is_some() => {
+            let row = pb::EdgeRow { version: state.if_set(), ..row };
+            context.unlink(directory, name, &row, true, context.time, None)
+        }
+        version => context.set_version_state(directory, version, state),
+    }
 }

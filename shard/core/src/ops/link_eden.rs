@@ -9,7 +9,7 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb
 use crate::context::{Answer, Context, Stop, local_directory};
 use crate::eden::sums;
 use crate::publish::expect;
-use crate::{areas, reserved, schema, xattrs};
+use crate::{areas, reserved, schema, versions, xattrs};
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LinkEden, choices: &pb::ChosenOp) -> Answer {
     context.check_fence(op.not_after)?;
@@ -28,13 +28,15 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LinkEden, choices: &
     let old = context.replaceable(directory, &name, file, op.replace, TransactionId(0))?;
     expect(op.expected, old.as_ref(), &name)?;
     let placeholder = context.is_scratch(row.more.as_ref(), old.as_ref());
+    let edge = versions::new_edge(op.new_version, directory, file.is_file() && !placeholder)?;
     let place = Place { directory, name: &name, areas: &directory_row.areas, replaced: old.as_ref() };
     let mut published = finish(context, (file, row), op, choices, &place)?;
+    published.lock = edge.version;
     if op.appends {
         context.grow(InodeId(op.expected), &mut published)?;
     }
     context.put(schema::file_key(file), &published)?;
-    let edge = pb::EdgeRow { target: file.0, placeholder, size: Some(published.size), ..Default::default() };
+    let edge = pb::EdgeRow { target: file.0, placeholder, size: Some(published.size), ..edge };
     let reply = context.link_as(directory, &name, edge, old.as_ref())?;
     context.touch_for((directory, directory_row), &published, old.as_ref())?;
     Ok(reply)

@@ -17,10 +17,20 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LockVersion) -> Answ
     let version = context.version(directory, entry)?;
     let before = version.state();
     let state = changed(before, op, context.lock_date())?;
+    let is_stronger =
+        state.locked_until > before.locked_until || (state.has_legal_hold && !before.has_legal_hold);
+    let is_owner = !matches!(&version, Version::Dead(_, row) if !row.owned);
+    if is_stronger && !is_owner {
+        return Err(ShardError::Malformed
+            .with("the file of this version was moved or undeleted, so lock it there")
+            .into());
+    }
     // The collector has not planned for the end of a legal hold, which has no date.
     let is_released = before.has_legal_hold && !state.has_legal_hold && matches!(version, Version::Dead(..));
     context.set_version_state(directory, version, state)?;
-    context.note_lock(InodeId(entry.target), state)?;
+    if is_owner {
+        context.note_lock(InodeId(entry.target), state)?;
+    }
     if is_released && row.visit > context.time.0 {
         context.plan_visit(directory, &mut row, context.time)?;
         context.put(schema::directory_key(directory), &row)?;

@@ -22,8 +22,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Purge) -> Answer {
     } else {
         context.dead_edge(death, op.target, TransactionId(0))?
     };
+    context.check_unlocked(row.version.filter(|_| !removal.breaks_locks))?;
     if row.owned {
-        context.check_unlocked(row.version.filter(|_| !removal.breaks_locks))?;
         let target = InodeId(row.target);
         if target.is_directory() {
             return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());

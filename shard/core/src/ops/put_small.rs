@@ -5,7 +5,7 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, SpecialFile, Tran
 
 use crate::context::{Answer, Context};
 use crate::publish::expect;
-use crate::{schema, span, xattrs};
+use crate::{schema, span, versions, xattrs};
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::PutSmall) -> Answer {
     context.check_fence(op.not_after)?;
@@ -20,6 +20,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::PutSmall) -> Answer {
     let old = context.replaceable(directory, &name, some_file, op.replace, TransactionId(0))?;
     expect(op.expected, old.as_ref(), &name)?;
     let is_scratch = context.is_scratch(op.more.as_ref(), old.as_ref());
+    let is_object = some_file.is_file() && op.special_file == 0 && !is_scratch && !op.placeholder;
+    let edge = versions::new_edge(op.new_version, directory, is_object)?;
     let more = xattrs::of_new(op.more.unwrap_or_default())?;
     let special = SpecialFile::from_number(op.special_file);
     let mut written = pb::EdenRow::default();
@@ -31,6 +33,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::PutSmall) -> Answer {
     let sums = (op.bytes.len() as u64, crc);
     let place = (file, directory, &directory_row.areas[..]);
     let mut row = context.published(place, context.time.0, sums, attributes, more, old.as_ref())?;
+    row.lock = edge.version;
     if special.is_some_and(SpecialFile::is_device) {
         row.device = op.device;
     }
@@ -45,7 +48,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::PutSmall) -> Answer {
     }
     // A name that goes from one file to the next must not be missing from the past in between.
     let placeholder = is_scratch || (op.placeholder && old.as_ref().is_none_or(|old| old.placeholder));
-    let edge = pb::EdgeRow { target: file.0, placeholder, size: Some(row.size), ..Default::default() };
+    let edge = pb::EdgeRow { target: file.0, placeholder, size: Some(row.size), ..edge };
     let reply = context.link_as(directory, &name, edge, old.as_ref())?;
     context.touch_for((directory, directory_row), &row, old.as_ref())?;
     Ok(reply)

@@ -3,6 +3,7 @@
 use eggs_proto::{InodeId, TransactionId, pb};
 
 use crate::context::{Answer, Context, linked};
+use crate::dead_edges::Death;
 use crate::versions::is_same_key;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Rename) -> Answer {
@@ -24,6 +25,10 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Rename) -> Answer {
     let version = context.state_after_rename(op, &edge, old.as_ref());
     let new = pb::EdgeRow { target: target.0, came_from, version, ..Default::default() };
     let reply = context.link_as(directory, &op.new_name, new, old.as_ref())?;
+    if version.is_some_and(|state| state.since != 0) {
+        context
+            .continue_version(Death { directory, name: &op.old_name, died_at: context.time }, &op.new_name)?;
+    }
     context.touch(directory, row)?;
     Ok(reply)
 }

@@ -47,6 +47,9 @@ fn undelete(
     context.replaceable(directory, new_name, target, pb::Replace::Refuse.into(), transaction)?;
     let state = dead.version.filter(|_| is_same_key);
     let reply = revive(context, death, &dead, new_name, versions::as_newest_version(state))?;
+    if target.is_directory() && death.name == new_name {
+        context.continue_version(death, new_name)?;
+    }
     context.touch(directory, row)?;
     Ok(reply)
 }

@@ -106,7 +106,7 @@ fn amount_put(op: &pb::PutSmall) -> Amount {
 
 /// The name of the living version that is dropped.
 fn dropped_name(op: &pb::DropVersion) -> Option<&Bytes> {
-    op.dropped.as_ref().filter(|dropped| dropped.died_at == 0).map(|dropped| &dropped.name)
+    op.unlinked().map(|dropped| &dropped.name)
 }
 
 /// The names that an operation may take away or give to another inode.

@@ -19,6 +19,11 @@ use crate::schema::{self, Key, ShardTable};
 /// Dead entries among which a listing of the past looks for former names: a few milliseconds. A walk finds any.
 const DEAD_ROWS_MAX: usize = 1 << 13;
 
+/// Whether a listing of the dead map looks for the directories that `publish` has replaced under one name.
+pub(super) fn asks_for_predecessors(op: &pb::List) -> bool {
+    op.newest_first && op.changes.is_none() && op.only.as_ref().is_some_and(|only| only.names.len() == 1)
+}
+
 impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
     pub(super) fn has_ways(&self) -> bool {
         !self.rights.reach.ways.is_empty()
@@ -82,6 +87,8 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         super::keep(&mut page.entries, |entry| self.leads_on(op.directory, &entry.name, entry.target))?;
         for entry in &mut page.entries {
             entry.came_from = None;
+            entry.went_to = None;
+            entry.ended_by.clear();
             self.attributes(&mut entry.attributes)?;
         }
         // The limit applies only now, so that a page does not end without an entry to go on from.

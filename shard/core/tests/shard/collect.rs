@@ -23,6 +23,7 @@ fn order(shard: &Shard, pinned: &[u64], kept_since: u64) -> pb::Removal {
         pins_read_at: shard.now,
         kept_since,
         knows_versions: true,
+        knows_moved_versions: true,
         ..Default::default()
     }
 }
@@ -118,6 +119,7 @@ fn an_order_takes_only_what_was_dead_for_the_grace_when_the_snapshots_were_read(
         pins_read_at,
         kept_since: u64::MAX,
         knows_versions: true,
+        knows_moved_versions: true,
         ..Default::default()
     };
     // What it says of times to come is not believed.

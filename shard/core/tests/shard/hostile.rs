@@ -308,6 +308,7 @@ fn version_ops() -> impl Strategy<Value = Op> {
                     seen_until,
                     second_seen_until: seen_until,
                     revive_as,
+                    part: None,
                 })
             }
         ),

@@ -126,7 +126,12 @@ fn removals(directory: u64, death: &pb::Entry) -> Vec<Op> {
 }
 
 fn is_collected(shard: &mut Shard, directory: u64, death: &pb::Entry) -> bool {
-    let removal = Some(pb::Removal { pins_read_at: shard.now, knows_versions: true, ..Default::default() });
+    let removal = Some(pb::Removal {
+        pins_read_at: shard.now,
+        knows_versions: true,
+        knows_moved_versions: true,
+        ..Default::default()
+    });
     let deaths =
         vec![pb::CollectedDeath { name: death.name.clone(), died_at: death.died_at, target: death.target }];
     match shard.ok(Op::Collect(pb::Collect { directory, removal, deaths })) {

@@ -217,6 +217,7 @@ impl Collector {
             grace_ns: round.grace_ns,
             breaks_locks: false,
             knows_versions: true,
+            knows_moved_versions: true,
         };
         let (visit, left) = (Visit::new(rule, round.now), Left::default());
         let mut look = Look { round, directory, order, visit, gone: 0, left, planned: None };

@@ -10,7 +10,12 @@ fn collect(shard: &mut Shard, name: &str) -> [u64; 4] {
     shard.now += 7200 * SECOND;
     let pb::Entry { name, died_at, target, .. } =
         shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() }).remove(0);
-    let removal = Some(pb::Removal { pins_read_at: shard.now, knows_versions: true, ..Default::default() });
+    let removal = Some(pb::Removal {
+        pins_read_at: shard.now,
+        knows_versions: true,
+        knows_moved_versions: true,
+        ..Default::default()
+    });
     let op =
         pb::Collect { directory: ROOT, removal, deaths: vec![pb::CollectedDeath { name, died_at, target }] };
     let Answer::Collect(reply) = shard.ok(Op::Collect(op)) else { panic!() };

@@ -138,7 +138,12 @@ fn a_version_that_is_collected_before_it_is_still_missed_after_it() {
     let died_at = shard.one(unlink(ROOT, "f")).0.0;
     shard.ok(placeholder("f"));
     shard.now += 7200 * SECOND;
-    let removal = Some(pb::Removal { pins_read_at: shard.now, knows_versions: true, ..Default::default() });
+    let removal = Some(pb::Removal {
+        pins_read_at: shard.now,
+        knows_versions: true,
+        knows_moved_versions: true,
+        ..Default::default()
+    });
     let deaths = vec![pb::CollectedDeath { name: "f".into(), died_at, target }];
     shard.ok(Op::Collect(pb::Collect { directory: ROOT, removal, deaths }));
     shard.verify();

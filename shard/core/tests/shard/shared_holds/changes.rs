@@ -136,6 +136,7 @@ fn likely(shard: &Shard, kind: usize, [a, b, c, d]: [usize; 4]) -> Op {
                 seen_until: u64::MAX,
                 second_seen_until: u64::MAX,
                 revive_as: newest.map(|entry| entry.name).unwrap_or_default(),
+                part: None,
             })
         }
         _ => Op::SetSharing(pb::SetSharing { directory, share: Some(b % 2 == 0) }),

@@ -17,6 +17,7 @@ fn request(
         seen_until,
         second_seen_until: seen_until,
         revive_as: revive_as.into(),
+        part: None,
     }
 }
 

@@ -134,6 +134,7 @@ impl Requests {
             pins_read_at: this.u64(),
             kept_since: this.u64(),
             grace_ns: this.u64(),
+            knows_moved_versions: true,
         })
     }
 }

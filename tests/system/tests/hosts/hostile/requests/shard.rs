@@ -151,6 +151,7 @@ impl Requests {
                 seen_until: self.u64(),
                 second_seen_until: self.u64(),
                 revive_as: self.name(),
+                part: None,
             }),
             _ => WriteOp::LockVersion(pb::LockVersion {
                 directory,

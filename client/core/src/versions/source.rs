@@ -1,0 +1,127 @@
+//! Reads the entries of one name in one directory, newest first.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use eggs_proto::names::ANCHORED;
+use eggs_proto::{InodeId, Time, pb};
+
+use super::stay::behind_link;
+use super::{Bookmark, Stay, Versioned, began_at, identity, is_version};
+
+/// Most requests are about one of the newest versions.
+const FIRST_PAGE: u32 = 16;
+const PAGE_MAX: u32 = 512;
+/// Hosts of 0.3.0 list all names with the prefix. Only names that no key leads to can be between those of a key.
+const LIVING_PAGE: u32 = 4;
+
+#[derive(Debug)]
+pub(super) struct Source {
+    pub stay: Stay,
+    pub name: Bytes,
+    /// Versions and dropped versions, newest first.
+    pub entries: VecDeque<pb::Entry>,
+    /// The deaths before this one were not read yet. `None`: all were read.
+    pub before: Option<u64>,
+    /// The latest death of whatever entry.
+    pub seen_until: u64,
+    /// If the directory is an anchor: the hard link whose versions these are, and its directory.
+    pub link: Option<(InodeId, pb::Entry)>,
+    /// The living map is read next. Its entry is an old version, if the directory was moved away.
+    reads_living: bool,
+    /// It waits for the first page of deaths, which may have it too.
+    living: Option<pb::Entry>,
+    page: u32,
+}
+
+/// The living entries with these `names`, which are in order.
+pub(super) fn list_of(directory: InodeId, names: Vec<Bytes>) -> pb::List {
+    pb::List {
+        directory: directory.0,
+        prefix: names.first().cloned().unwrap_or_default(),
+        only: Some(pb::NamesWanted { names }),
+        want_attributes: true,
+        goes_on: true,
+        limit: LIVING_PAGE,
+        ..pb::List::default()
+    }
+}
+
+impl Source {
+    pub fn new(stay: Stay, name: Bytes) -> Source {
+        Source {
+            stay,
+            name,
+            entries: VecDeque::new(),
+            before: Some(u64::MAX),
+            seen_until: 0,
+            link: None,
+            reads_living: !stay.time.lasts(),
+            living: None,
+            page: FIRST_PAGE,
+        }
+    }
+
+    /// `None` unless the entry is a hard link.
+    pub fn of_link(directory: InodeId, link: &pb::Entry) -> Option<Source> {
+        let linked = link.attributes.as_ref()?.linked.filter(|_| InodeId(link.target).is_link())?;
+        let stay = Stay { time: link.part.unwrap_or(link.life()), ..Stay::always(InodeId(linked.anchor)) };
+        let link = Some((directory, link.clone()));
+        Some(Source { link, reads_living: true, ..Source::new(stay, Bytes::from_static(ANCHORED)) })
+    }
+
+    pub fn needs_page(&self) -> bool {
+        self.entries.is_empty() && self.before.is_some()
+    }
+
+    /// The request for the next page, once the last one is used up.
+    pub fn request(&self) -> Option<pb::List> {
+        let before = self.before.filter(|_| self.needs_page())?;
+        let living = list_of(self.stay.directory, vec![self.name.clone()]);
+        if self.reads_living {
+            return Some(living);
+        }
+        Some(pb::List {
+            dead: true,
+            with_markers: true,
+            newest_first: true,
+            after_name: self.name.clone(),
+            after_died_at: before,
+            limit: self.page,
+            ..living
+        })
+    }
+
+    pub fn take(&mut self, mut reply: pb::ListReply, versioned: &Versioned, now: Time, bookmark: &Bookmark) {
+        let last = match reply.entries.last() {
+            Some(last) if reply.looked_at.is_empty() => last.died_at,
+            _ => reply.looked_at_died_at,
+        };
+        reply.entries.retain(|entry| entry.name == self.name);
+        if std::mem::take(&mut self.reads_living) {
+            self.living = reply.entries.pop();
+            return;
+        }
+        let oldest = began_at(versioned).0.max(self.stay.time.since);
+        let has_more = reply.more && Some(last) < self.before && last > oldest;
+        self.before = has_more.then_some(if bookmark.has_read(last) { bookmark.read_from } else { last });
+        self.page = (self.page * 4).min(PAGE_MAX);
+        self.seen_until = reply.entries.iter().map(|entry| entry.died_at).fold(self.seen_until, u64::max);
+        let living = self.living.take();
+        if let Some(living) = &living {
+            // What has died since it was read is newer than this list.
+            reply
+                .entries
+                .retain(|dead| dead.died_at <= living.created_at && identity(dead) != identity(living));
+        }
+        let unread = reply.entries.into_iter().filter(|entry| !bookmark.has_read(entry.died_at));
+        for entry in living.into_iter().chain(unread) {
+            let shown = match &self.link {
+                Some((_, link)) => behind_link(link, entry),
+                None => self.stay.clip(entry),
+            };
+            self.entries
+                .extend(shown.filter(|entry| is_version(Some(versioned), entry, now) || entry.is_dropped()));
+        }
+    }
+}

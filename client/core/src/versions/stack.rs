@@ -1,0 +1,88 @@
+//! Takes the entries of a key, newest first, and says what they are to each other.
+
+use std::collections::VecDeque;
+
+use eggs_proto::{Time, pb};
+
+use super::{KeyVersion, Kind, Step, VersionId, number};
+
+/// Lists have times in milliseconds, and clients sort by them. So a shorter gap must show no marker.
+const TICK_NS: u64 = 1_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Stack {
+    pub has_top: bool,
+    pub has_null: bool,
+    pub ready: VecDeque<Step>,
+    /// Copies that wait for the version for which they stand.
+    pub stand_ins: Vec<KeyVersion>,
+    /// When the last entry began, also if it is dropped.
+    newer_since: Option<Time>,
+}
+
+/// Under a later path, a copy is a version of its own.
+fn stands_for(entry: &pb::Entry) -> Option<Time> {
+    let is_at_first_path = entry.version_since().0 == entry.life().since;
+    Some(Time(entry.at_key().stands_for)).filter(|since| !since.is_unset() && is_at_first_path)
+}
+
+impl Stack {
+    pub fn push(&mut self, mut version: KeyVersion) {
+        version.is_latest = false;
+        if version.entry.is_dropped() {
+            if self.stand_ins.is_empty() {
+                self.newer_since = Some(version.since());
+            }
+            return self.ready.push_back(Step::Passed(version));
+        }
+        let original = stands_for(&version.entry);
+        let awaited = self.stand_ins.first().and_then(|copy| stands_for(&copy.entry));
+        if awaited != original.or(Some(version.since())) {
+            self.flush();
+        }
+        if original.is_some() {
+            return self.stand_ins.push(version);
+        }
+        let copies = std::mem::take(&mut self.stand_ins);
+        self.show(version, copies);
+    }
+
+    /// Copies whose original has ended are versions of their own.
+    pub fn flush(&mut self) {
+        for copy in std::mem::take(&mut self.stand_ins) {
+            self.show(copy, Vec::new());
+        }
+    }
+
+    fn show(&mut self, mut version: KeyVersion, copies: Vec<KeyVersion>) {
+        let id = version.id;
+        let is_hidden = id == VersionId::Null && self.has_null;
+        if !is_hidden {
+            self.imply_marker(copies.first().unwrap_or(&version));
+            version.is_latest = !std::mem::replace(&mut self.has_top, true);
+        }
+        self.has_null |= id == VersionId::Null;
+        self.newer_since = Some(version.since());
+        self.ready.extend(copies.into_iter().map(|copy| Step::Passed(KeyVersion { id, ..copy })));
+        self.ready.push_back(if is_hidden { Step::Passed(version) } else { Step::Version(version) });
+    }
+
+    /// Adds a marker if the key had no object after this version.
+    fn imply_marker(&mut self, version: &KeyVersion) {
+        let entry = &version.entry;
+        let end = entry.version_until().0;
+        let has_gap = entry.at_key().left_gap
+            && self.newer_since.is_none_or(|newer| newer.0 / TICK_NS > end / TICK_NS)
+            && !entry.dropped.contains(&pb::Interval { since: end, until: end });
+        if version.kind == Kind::File && !version.is_living() && (has_gap || !self.has_top) {
+            let id = VersionId::Implied(number(entry));
+            let is_latest = !std::mem::replace(&mut self.has_top, true);
+            self.ready.push_back(Step::Version(KeyVersion {
+                id,
+                kind: Kind::ImpliedMarker,
+                is_latest,
+                ..version.clone()
+            }));
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! What entries record so that versions stay at their keys (SH-32, ADR 0080). Below level 5 they record nothing.
+
+use eggs_machine::{Table as _, TableError};
+use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
+use eggs_proto::{InodeId, ServiceError as _, ShardError, Time, pb};
+
+use crate::context::Context;
+use crate::dead_edges::Death;
+use crate::{schema, versions};
+
+/// Bounds the size of a row. Neighbouring versions merge, so only a hard link with scattered drops gets near it.
+const DROPPED_MAX: usize = 1024;
+
+impl Context<'_, '_> {
+    fn has_key_state(&self, directory: InodeId, target: u64) -> bool {
+        let target = InodeId(target);
+        self.meta().level >= LEVEL_DRIVES
+            && !directory.is_anchor()
+            && (target.is_file() || target.is_directory())
+    }
+
+    /// The state of a new living edge.
+    pub fn key_state_at_birth(&self, directory: InodeId, row: &pb::EdgeRow) -> Option<pb::KeyState> {
+        match row.came_from.is_some() && self.has_key_state(directory, row.target) {
+            true => Some(pb::KeyState { arrived_at: row.created_at, ..Default::default() }),
+            false => row.key_state,
+        }
+    }
+
+    /// Completes the row of a dead edge. If its inode lives on elsewhere, the version stays.
+    pub fn note_departure(&self, directory: InodeId, row: &mut pb::DeadEdgeRow) {
+        if row.owned {
+            return;
+        }
+        match self.has_key_state(directory, row.target) {
+            true => row.key_state.get_or_insert_default().has_left = true,
+            false => row.version = None,
+        }
+    }
+
+    /// Records that a key is left without a file. The first hard link of a file takes its name at once.
+    pub fn note_gap(&self, directory: InodeId, row: &mut pb::DeadEdgeRow) {
+        let is_linked = row.went_to.as_ref().is_some_and(|next| InodeId(next.directory).is_anchor());
+        let is_file = InodeId(row.target).is_file() && !versions::is_marker(row);
+        if is_file && !is_linked && self.has_key_state(directory, row.target) {
+            row.key_state.get_or_insert_default().left_gap = true;
+        }
+    }
+
+    /// A delete marker takes the place of what the same command has unlinked. The operations of a command are a nanosecond apart.
+    pub fn close_gap(&mut self, directory: InodeId, key: &[u8]) -> Result<(), TableError> {
+        let began = Time(self.time.0.saturating_sub(BATCH_OPS_MAX as u64));
+        for name in versions::names_of_key(key) {
+            let first = schema::dead_key(directory, &name, began);
+            let Some((key, value)) =
+                self.tx.page(&first, &schema::dead_name_end(directory, &name), BATCH_OPS_MAX)?.pop()
+            else {
+                continue;
+            };
+            let row: pb::DeadEdgeRow = schema::decode(value)?;
+            if let Some(state) = row.key_state.filter(|state| state.left_gap) {
+                let key_state = pb::KeyState { left_gap: false, ..state }.if_set();
+                self.put(key.to_vec(), &pb::DeadEdgeRow { key_state, ..row })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The inode has gone from `death` to the living edge `name` of the same key, as the same version. So its state goes along.
+    pub fn continue_version(&mut self, death: Death<'_>, name: &[u8]) -> Result<(), TableError> {
+        let key = schema::living_key(death.directory, name);
+        let dead: Option<pb::DeadEdgeRow> = schema::get(&*self.tx, &death.key())?;
+        let living: Option<pb::EdgeRow> = schema::get(&*self.tx, &key)?;
+        let Some((mut dead, mut living)) = dead.zip(living) else { return Ok(()) };
+        let Some(state) = dead.key_state.take() else { return Ok(()) };
+        dead.version = None;
+        living.key_state = pb::KeyState { has_left: false, left_gap: false, ..state }.if_set();
+        living.dropped = std::mem::take(&mut dead.dropped);
+        // It has lost the implied marker at its death.
+        living.dropped.retain(|part| !part.is_empty() || part.since != death.died_at.0);
+        self.put(death.key(), &dead)?;
+        self.put(key, &living)
+    }
+}
+
+/// Adds a part to those that are `dropped`.
+pub(crate) fn with_dropped(
+    dropped: &[pb::Interval],
+    mut part: pb::Interval,
+) -> Result<Vec<pb::Interval>, pb::Error> {
+    let mut merged = Vec::with_capacity(dropped.len() + 1);
+    for &other in dropped {
+        let touches = other.since <= part.until && part.since <= other.until;
+        if touches && other.is_empty() == part.is_empty() {
+            part = pb::Interval { since: part.since.min(other.since), until: part.until.max(other.until) };
+        } else {
+            merged.push(other);
+        }
+    }
+    merged.push(part);
+    merged.sort_unstable_by_key(|part| (part.since, part.until));
+    if merged.len() > DROPPED_MAX {
+        return Err(ShardError::TooLarge
+            .with("too many gaps between the versions of a hard link; delete the oldest first"));
+    }
+    Ok(merged)
+}
