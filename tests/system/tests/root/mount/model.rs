@@ -7,9 +7,8 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use eggs_tests::{MountedDirectory, Up, bytes, rng, rounds, scratch};
+use eggs_tests::{MountedDirectory, Up, bytes, rng, rounds, scratch, shrink};
 use rand::Rng;
 use rand::seq::IndexedRandom as _;
 use rustix::fs::RenameFlags;
@@ -22,8 +21,6 @@ const CALLS: usize = 300;
 /// Few names, so that most calls meet what others have made.
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const FILE_BYTES_MAX: usize = 100_000;
-/// Leaving out calls ends by then, so that the mounts are not cut off.
-const SHRINKING_MAX: Duration = Duration::from_secs(60);
 
 /// What a program does. Any call can be left out, and the others still mean something.
 #[derive(Debug, Clone)]
@@ -157,27 +154,6 @@ fn compare(steps: &[Step], mounts: &[MountedDirectory; 2], memory: &Path) -> Res
         }
     }
     Ok(())
-}
-
-/// Leaves out steps as long as the others still fail, or until it has taken too long.
-fn shrink<T: Clone>(mut steps: Vec<T>, fail: impl Fn(&[T]) -> bool) -> Vec<T> {
-    let began = Instant::now();
-    let mut length = steps.len();
-    while length > 0 {
-        let mut start = 0;
-        while start < steps.len() && began.elapsed() < SHRINKING_MAX {
-            let others = [&steps[..start], &steps[steps.len().min(start + length)..]].concat();
-            if fail(&others) { steps = others } else { start += length }
-        }
-        length /= 2;
-    }
-    steps
-}
-
-#[test]
-fn steps_that_do_not_matter_are_left_out() {
-    let fail = |steps: &[u32]| steps.contains(&17) && steps.contains(&60);
-    assert_eq!(shrink((0..100).collect(), fail), [17, 60]);
 }
 
 #[test]

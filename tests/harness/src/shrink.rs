@@ -1,0 +1,27 @@
+//! Makes a random failure short.
+
+use std::time::{Duration, Instant};
+
+/// Leaving out calls ends by then, so that the mounts are not cut off.
+const SHRINKING_MAX: Duration = Duration::from_secs(60);
+
+/// Leaves out steps as long as the others still fail, or until it has taken too long.
+pub fn shrink<T: Clone>(mut steps: Vec<T>, mut fail: impl FnMut(&[T]) -> bool) -> Vec<T> {
+    let began = Instant::now();
+    let mut length = steps.len();
+    while length > 0 {
+        let mut start = 0;
+        while start < steps.len() && began.elapsed() < SHRINKING_MAX {
+            let others = [&steps[..start], &steps[steps.len().min(start + length)..]].concat();
+            if fail(&others) { steps = others } else { start += length }
+        }
+        length /= 2;
+    }
+    steps
+}
+
+#[test]
+fn steps_that_do_not_matter_are_left_out() {
+    let fail = |steps: &[u32]| steps.contains(&17) && steps.contains(&60);
+    assert_eq!(shrink((0..100).collect(), fail), [17, 60]);
+}
