@@ -2,7 +2,7 @@
 //!
 //! A failure cuts the response off before the zip's table of contents, so no program takes a part for the whole.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use rawzip::path::EntryPath;
 use rawzip::time::UtcDateTime;
-use rawzip::{DataDescriptorOutput, ZipArchiveWriter};
+use rawzip::{CompressionMethod, DataDescriptorOutput, ZipArchiveWriter};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -29,6 +29,11 @@ const SMALL_FILE_BYTES: u64 = 128 << 10;
 const CHUNK_BYTES_MIN: usize = 256 << 10;
 /// A download that has stood still for this long gives its memory to others.
 const STALL_MAX: Duration = Duration::from_secs(5 * 60);
+/// Places in the headers of a zip (APPNOTE 4.3.7 and 4.3.12). Three lengths say what follows a record of the table.
+const LOCAL_FLAGS_AT: usize = 6;
+const TABLE_FLAGS_AT: usize = 8;
+const TABLE_LENGTHS: std::ops::Range<usize> = 28..34;
+const TABLE_RECORD_BYTES: usize = 46;
 /// The kinds of entries, as in `st_mode`.
 const DIRECTORY: u32 = 0o040_000;
 const FILE: u32 = 0o100_000;
@@ -88,7 +93,9 @@ async fn write(zip: Zip, outbox: Outbox) -> Result<()> {
             outbox.send(CHUNK_BYTES_MIN).await?;
         }
     }
+    let table_at = outbox.bytes.lock().len();
     writer.finish().map_err(failed)?;
+    mark_table(&mut outbox.bytes.lock()[table_at..], &zip.members);
     outbox.send(0).await
 }
 
@@ -115,21 +122,30 @@ async fn add(
 ) -> Result<()> {
     let mode = member.kind() | member.mode & 0o777;
     let modified = UtcDateTime::from_unix(member.mtime.0.cast_signed().max(0) / 1_000_000_000);
+    let header_at = outbox.bytes.lock().len();
     if member.kind() == DIRECTORY {
         let path = [&member.path[..], b"/"].concat();
-        let directory = writer.new_dir(entry_path(&path)).unix_permissions(mode).last_modified(modified);
-        return directory.create().map(drop).map_err(failed);
+        let directory =
+            writer.new_dir(EntryPath::verbatim(&path[..])).unix_permissions(mode).last_modified(modified);
+        directory.create().map_err(failed)?;
+        mark_utf8(&mut outbox.bytes.lock()[header_at..], LOCAL_FLAGS_AT, &path);
+        return Ok(());
     }
-    let file = writer.new_file(entry_path(&member.path)).unix_permissions(mode).last_modified(modified);
-    let (mut file, _) = file.start().map_err(failed)?;
+    let file =
+        writer.new_file(EntryPath::verbatim(&member.path[..])).unix_permissions(mode).last_modified(modified);
+    let (mut file, _) = file.compression_method(CompressionMethod::DEFLATE).start().map_err(failed)?;
+    mark_utf8(&mut outbox.bytes.lock()[header_at..], LOCAL_FLAGS_AT, &member.path);
+    let mut size = 0;
     let mut crc = crc32fast::Hasher::new();
     while let Some(bytes) = contents.try_next().await? {
         crc.update(&bytes);
-        file.write_all(&bytes).map_err(failed)?;
+        size += bytes.len() as u64;
+        bytes.chunks(u16::MAX.into()).try_for_each(|block| write_block(&mut file, block)).map_err(failed)?;
         drop(bytes);
         outbox.send(CHUNK_BYTES_MIN).await?;
     }
-    let written = DataDescriptorOutput::new(crc.finalize(), file.compressed_bytes());
+    write_block(&mut file, &[]).map_err(failed)?;
+    let written = DataDescriptorOutput::new(crc.finalize(), size);
     file.finish(written).map(drop).map_err(failed)
 }
 
@@ -156,11 +172,30 @@ pub(super) fn safe_path(path: &[u8]) -> Vec<u8> {
     safe
 }
 
-/// `rawzip` marks only conformant paths as UTF-8, but drops all before a colon in them.
-fn entry_path(path: &[u8]) -> EntryPath<'_> {
-    match str::from_utf8(path) {
-        Ok(text) if !text.contains(':') => EntryPath::conformant(text),
-        _ => EntryPath::verbatim(path),
+/// Writes a block of deflate that is not compressed (RFC 1951, 3.2.4). An empty one is the last. A program that reads the zip as a stream
+/// finds the end of a file only by these.
+fn write_block(file: &mut impl io::Write, block: &[u8]) -> io::Result<()> {
+    let length = block.len() as u16;
+    file.write_all(&[u8::from(block.is_empty())])?;
+    file.write_all(&length.to_le_bytes())?;
+    file.write_all(&(!length).to_le_bytes())?;
+    file.write_all(block)
+}
+
+/// Sets bit 11 in the flags of a header. `rawzip` does that only for paths from which it drops all before a colon.
+fn mark_utf8(header: &mut [u8], flags_at: usize, path: &[u8]) {
+    if let Some(high) = header.get_mut(flags_at + 1).filter(|_| str::from_utf8(path).is_ok()) {
+        *high |= 0x08;
+    }
+}
+
+/// The same for each record in the table of contents.
+fn mark_table(mut table: &mut [u8], members: &[Member]) {
+    for member in members {
+        mark_utf8(table, TABLE_FLAGS_AT, &member.path);
+        let (lengths, _) = table.get(TABLE_LENGTHS).unwrap_or_default().as_chunks();
+        let rest: usize = lengths.iter().map(|&length| usize::from(u16::from_le_bytes(length))).sum();
+        table = table.get_mut(TABLE_RECORD_BYTES + rest..).unwrap_or_default();
     }
 }
 
