@@ -74,6 +74,10 @@ impl Client {
         Box::pin(async move { Internal(self).drop_hidden_versions(&KeyPlace::of(self, place), name).await })
     }
 
+    pub fn check_level_for_handover<'a>(&'a self, original: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        Internal(self).check_handover(original, None)
+    }
+
     pub async fn check_not_granted(&self, inode: InodeId, path: &str) -> Result<()> {
         match inode.is_directory() && self.settings_of(inode).await?.contains(&Setting::Grants) {
             true => Err(ClientError::refused(Refusal::Other, "it has grants", path)),

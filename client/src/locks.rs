@@ -13,6 +13,7 @@ use crate::Client;
 use crate::connection::ask::Deadline;
 use crate::connection::lease::{Fence, Lease, PAUSE, boot_time, lifetime_ms};
 use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::internal::Internal;
 use crate::types::{Metadata, NewAttributes};
 
 /// How long a request that must not wait gives a mount to say whether it still uses a lock.
@@ -107,6 +108,16 @@ impl Client {
     pub fn test_lock(&self, lease: u64, lock: pb::FileLock) -> BoxFuture<'_, Result<Option<pb::LockHolder>>> {
         let op = pb::TestLock { lease, lock: Some(lock) };
         Box::pin(async move { Ok(self.shared.ask_shard(shard_of(lock.identity), op).await?.blocker) })
+    }
+}
+
+impl<'a> Internal<'a> {
+    /// Whether the file has a lock of [`Client::lock`] or flock(2). Other locks need an open file.
+    pub fn has_lock(self, file: &pb::Attributes) -> BoxFuture<'a, Result<bool>> {
+        let identity = if file.identity == 0 { file.inode } else { file.identity };
+        let range = Some(pb::LockRange { first: 0, last: u64::MAX, exclusive: true, any_byte: false });
+        let lock = pb::FileLock { identity, kind: pb::LockKind::Flock.into(), range };
+        Box::pin(async move { Ok(self.0.test_lock(0, lock).await?.is_some()) })
     }
 }
 

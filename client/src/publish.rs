@@ -17,20 +17,22 @@
 use bytes::Bytes;
 use eggs_proto::limits::NAME_BYTES_MAX;
 use eggs_proto::names::REPLACED;
-use eggs_proto::retention::{ALL_TIME, Lifetime};
 use eggs_proto::versions::Versioned;
 use eggs_proto::{InodeId, ShardError, Time};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::Client;
+use crate::Directory;
 use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::internal::Internal;
 use crate::names::breadth_first::{DIRECTORIES_AT_ONCE, walk_levels};
 use crate::names::locked_keys::check_may_replace;
 use crate::names::path::Path;
 use crate::names::removals::PUBLISH_PAUSE;
+use crate::settings::expiry::check_staged;
 use crate::settings::handover::{DroppedPolicy, Handover};
-use crate::types::{AttributeChanges, Entry, ListOptions, Metadata, Policies, Replace, Resolved};
+use crate::types::{AttributeChanges, Entry, ListOptions, Metadata, Replace, Resolved};
 
 const REPLACES: &[u8] = b"eggs.replaces";
 /// Other programs may change the names between the look-up and the exchange.
@@ -145,7 +147,7 @@ impl Client {
                     Some(old) => old.policies.clone(),
                     None => self.parent_of(destination).await?.0.policies().clone(),
                 };
-                Client::check_expiry(&new, &there, &paths.0)?;
+                check_staged(&new.metadata, &there, &paths.0.to_string())?;
                 let becomes_version = old.as_ref().is_some_and(|old| becomes_version(old, &new));
                 let placed = match &old {
                     None => self.rename(staging, destination, Replace::Refuse).await.map(|_| Vec::new()),
@@ -193,18 +195,6 @@ impl Client {
             Err(ClientError::refused(Refusal::Changed, "other commands kept changing it; try again", what)
                 .into())
         })
-    }
-
-    /// The `expire` of a staging directory is meant for its leftovers. It would go along, and empty what was published.
-    fn check_expiry(new: &Resolved, there: &Policies, staging: &Path) -> Result<()> {
-        let age_ns = |policies: Option<&Policies>| {
-            policies.and_then(|set| Lifetime::Expire.in_policies(set)).unwrap_or(ALL_TIME)
-        };
-        if age_ns(new.metadata.policies.as_ref()) >= age_ns(Some(there)) {
-            return Ok(());
-        }
-        let reason = "its policy expire would delete the published files; stage them in a subdirectory, or set that policy on the destination, too";
-        Err(ClientError::refused(Refusal::Other, reason, staging))
     }
 
     /// `None`: nothing has the name.
@@ -280,14 +270,17 @@ impl Client {
             return or_gone(self.cancel_removal(top.inode, began).await);
         }
         let what = String::from_utf8_lossy(path).into_owned();
-        let levels = self.remove_files(&top).await.map_err(|error| error.on(&what))?;
-        for level in levels.into_iter().skip(1).rev() {
+        self.empty_tree(&top).await.map_err(|error| error.on(&what))?;
+        or_gone(self.rmdir(path).await)
+    }
+
+    async fn empty_tree(&self, top: &Resolved) -> Result<()> {
+        for level in self.remove_files(top).await?.into_iter().skip(1).rev() {
             let removed = stream::iter(level)
                 .map(|old| async move { or_gone(self.names_in(old.parent, "")?.rmdir(old.name).await) });
-            let removed = removed.buffer_unordered(DIRECTORIES_AT_ONCE).try_collect::<()>().await;
-            removed.map_err(|error| error.on(&what))?;
+            removed.buffer_unordered(DIRECTORIES_AT_ONCE).try_collect::<()>().await?;
         }
-        or_gone(self.rmdir(path).await)
+        Ok(())
     }
 
     /// Removes all but the directories of a tree, and returns those by their depth.
@@ -329,6 +322,20 @@ impl Client {
             };
             or_gone(entered.await)?;
             Ok((old, below))
+        })
+    }
+}
+
+impl<'a> Internal<'a> {
+    /// Removes a file or a tree as `publish` removes the old one. It uses no paths, so no link leads it elsewhere.
+    pub fn remove_tree(self, parent: &'a Directory, name: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let top = parent.lookup(name).await?;
+            if !top.inode.is_directory() {
+                return or_gone(parent.remove_file(name).await);
+            }
+            self.0.empty_tree(&top).await?;
+            or_gone(parent.rmdir(name).await)
         })
     }
 }

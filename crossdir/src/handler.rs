@@ -21,6 +21,7 @@ use eggs_proto::limits::{LEVEL_NEEDS, SLOW_TRANSACTION, SLOW_TRANSACTIONS_MAX, T
 use eggs_proto::pb::begin_transaction::Op as Intent;
 use eggs_proto::pb::crossdir_reply::Result as Answer;
 use eggs_proto::pb::crossdir_request::Op;
+use eggs_proto::retention::Lifetime;
 use eggs_proto::{
     ClusterId, CrossdirError, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time,
     TransactionId, pb,
@@ -132,7 +133,7 @@ impl Handler {
                     areas = self.check_purge(&mut op, caller, shards.level()).await.and(areas);
                 }
                 if areas.is_ok() && shards.has_object_locks() {
-                    areas = Box::pin(self.check_object_locks(&op)).await.and(areas);
+                    areas = Box::pin(self.check_object_locks(&op, shards)).await.and(areas);
                 }
                 if areas.is_ok() && shards.has_quotas() {
                     areas = Box::pin(self.check_quotas(&op, (header.session, sequence))).await.and(areas);
@@ -162,8 +163,17 @@ impl Handler {
         purges::guard(op, checked.map_err(|why| CrossdirError::Busy.with(why))?)
     }
 
-    async fn check_object_locks(&self, op: &Op) -> Result<(), pb::Error> {
-        for question in object_lock::questions(op) {
+    async fn check_object_locks(&self, op: &Op, shards: &Shards) -> Result<(), pb::Error> {
+        let mut questions = object_lock::questions(op);
+        for removal in object_lock::removals(op) {
+            let own = match shards.stat(InodeId(removal.target)).await {
+                Received::Answer(stat) => stat.attributes.and_then(|found| found.policies),
+                Received::Refused(_) => None,
+                Received::Lost(why) => return Err(CrossdirError::Busy.with(why)),
+            };
+            questions.extend(own.and_then(|own| Lifetime::ObjectLock.in_policies(&own)).map(|_| removal));
+        }
+        for question in questions {
             let registry = self.registry.get().ok_or(CrossdirError::Busy)?;
             if let Some(message) =
                 registry.allow_move(question).await.map_err(|why| CrossdirError::Busy.with(why))?

@@ -72,12 +72,14 @@ impl StoreService for Service {
         Box::pin(async move {
             let Some(joined) = self.store.join(false, &stop).await? else { return Ok(()) };
             let consensus = self.store.handle().clone();
-            let shards = Shards::new(
+            let client = eggs_replica::ShardClient::new(
                 joined.map.clone(),
                 consensus.clone(),
                 joined.cluster(),
                 self.handler.secret.clone(),
             );
+            self.handler.quotas.set_shards(client.clone());
+            let shards = Shards::new(joined.map.clone(), client);
             let failed = |why| StartError::Failed { name: "crossdir", why };
             let events = self.events.lock().take();
             let events = events.ok_or_else(|| failed("run was called twice".to_owned()))?;

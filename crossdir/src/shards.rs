@@ -1,47 +1,25 @@
-//! The coordinator as a client of the shards.
-//!
-//! The leader of a shard changes without notice. So a step goes to one replica after another ([`ask`]), and may arrive twice. The
-//! shards answer a repeated one like the first.
+//! What the coordinator knows of the shards, and how it sends them its steps.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use eggs_consensus::Handle;
 use eggs_crossdir_core::driver::STEP_TIMEOUT;
 use eggs_crossdir_core::{Received, Room, place};
-use eggs_daemon::Secret;
-use eggs_daemon::channel::{self, AddressError};
 use eggs_daemon::registry::MapWatch;
 use eggs_proto::balance::Balance;
-use eggs_proto::limits::{MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
-use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::room::FullHosts;
-use eggs_proto::{ClusterId, InodeId, ShardId, Time, pb};
-use eggs_wire::{Asker, Calls, Channel, entropy, reason};
-use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, ask, silent};
-use eggs_wire_core::leaders::{Leaders, Target};
-use eggs_wire_core::replies;
+use eggs_proto::{InodeId, ShardId, pb};
+use eggs_replica::ShardClient;
+use eggs_wire::entropy;
 use parking_lot::{Mutex, MutexGuard};
-use tonic::Status;
-
-/// How long one replica may take for a step. Then another one is tried.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Connections that are kept. Hints may name any address between two maps, but 256 shards of nine replicas each have fewer.
-const CLIENTS_MAX: usize = 4096;
 
 /// Sends steps to the leaders of the shards. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Shards {
     map: MapWatch,
-    clock: Handle,
-    cluster: ClusterId,
-    secret: Secret,
-    asker: Arc<Asker>,
+    client: ShardClient,
     known: Arc<Mutex<Known>>,
 }
 
@@ -49,8 +27,6 @@ pub(crate) struct Shards {
 struct Known {
     /// The latest map that was taken in.
     map: Arc<pb::ClusterMapReply>,
-    /// One connection for each address, shared by its shards.
-    clients: BTreeMap<String, ShardHost>,
     /// What the map says of the shards, and what they have got since.
     balance: Balance,
     full: FullHosts,
@@ -59,11 +35,10 @@ struct Known {
 }
 
 impl Shards {
-    pub(crate) fn new(map: MapWatch, clock: Handle, cluster: ClusterId, secret: Secret) -> Self {
+    pub(crate) fn new(map: MapWatch, client: ShardClient) -> Self {
         // The first shard in turn is another one after each start.
         let known = Known { turn: entropy(), ..Known::default() };
-        let asker = Arc::new(Asker::new(Leaders::new(&[], 0)));
-        Shards { map, clock, cluster, secret, asker, known: Arc::new(Mutex::new(known)) }
+        Shards { map, client, known: Arc::new(Mutex::new(known)) }
     }
 
     /// Chooses the shard for the new directories of a request.
@@ -105,61 +80,11 @@ impl Shards {
     }
 
     async fn call(&self, shard: ShardId, op: Op) -> Received<Answer> {
-        // The leaders are those of the latest map, or newer.
-        drop(self.known());
-        let until = self.asker.now() + STEP_TIMEOUT;
-        let question = Question {
-            target: Target::Leader(shard.into()),
-            manner: Strategy::Once,
-            until,
-            renewal: Duration::ZERO,
-        };
-        let attempt = |address: Arc<str>, pass_on| self.attempt(shard, address, pass_on, op.clone());
-        match ask(&*self.asker, question, || {}, attempt).await {
+        match self.client.call(shard, op, STEP_TIMEOUT).await {
             Ok(Ok(answer)) => Received::Answer(answer),
             Ok(Err(error)) => Received::Refused(error),
-            Err(unanswered) => {
-                // The shard has no leader yet, or the map is old.
-                self.map.refresh();
-                Received::Lost(unanswered.why().unwrap_or_else(|| "no host serves it".to_owned()))
-            }
+            Err(why) => Received::Lost(why),
         }
-    }
-
-    /// Sends a step to one replica.
-    async fn attempt(
-        &self,
-        shard: ShardId,
-        address: Arc<str>,
-        pass_on: bool,
-        op: Op,
-    ) -> Outcome<replies::Answer<Answer>> {
-        let client = match self.client(&address) {
-            Ok(client) => client,
-            Err(error) => return Outcome::Gone(error.to_string()),
-        };
-        let header = pb::RequestHeader {
-            version: PROTOCOL_VERSION,
-            time: self.clock.now().0,
-            cluster_id: Bytes::copy_from_slice(&self.cluster.0),
-            secret: self.secret.to_bytes(),
-            pass_on,
-            ..pb::RequestHeader::default()
-        };
-        let request =
-            pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op), share: None };
-        let reply = match tokio::time::timeout(ATTEMPT_TIMEOUT, client.call(request)).await {
-            Ok(Ok(reply)) => reply,
-            Ok(Err(status)) => return Outcome::Gone(reason(&status)),
-            Err(_) => return Outcome::Gone(silent(ATTEMPT_TIMEOUT)),
-        };
-        if let Some(header) = reply.header {
-            self.clock.observe(Time(header.time));
-        }
-        reply
-            .result
-            .map_or_else(|| Outcome::Gone("an empty answer".to_owned()), replies::of_step)
-            .by(reply.header)
     }
 
     /// What is known, by the latest map.
@@ -167,88 +92,10 @@ impl Shards {
         let map = self.map.get();
         let mut known = self.known.lock();
         if !Arc::ptr_eq(&known.map, &map) {
-            self.asker.leaders(|leaders| leaders.follow(&map, self.asker.now()));
             known.balance = Balance::from_map(&map);
             known.full = FullHosts::from_map(&map);
-            // Connections to hosts that are gone are closed.
-            known.clients.retain(|address, _| map.stores.iter().any(|store| store.address == *address));
             known.map = map;
         }
         known
-    }
-
-    fn client(&self, address: &str) -> Result<ShardHost, AddressError> {
-        let mut known = self.known();
-        if let Some(client) = known.clients.get(address) {
-            return Ok(client.clone());
-        }
-        let client = ShardHost::new(channel::connect(address, Some(&self.secret))?);
-        if known.clients.len() < CLIENTS_MAX {
-            known.clients.insert(address.to_owned(), client.clone());
-        }
-        Ok(client)
-    }
-}
-
-/// The connection to one host of shards. Steps share a stream, because a call of gRPC costs more CPU than a step.
-#[derive(Debug, Clone)]
-struct ShardHost {
-    channel: Channel,
-    calls: Calls,
-}
-
-impl ShardHost {
-    fn new(channel: Channel) -> ShardHost {
-        let calls = Calls::new(channel.clone(), "/eggs.v1.ShardCalls/Open");
-        ShardHost { channel, calls }
-    }
-
-    /// Sends a step. The caller limits the time.
-    ///
-    /// A step never waits for the stream to open or to have room, so one that was abandoned is not sent later (XD-10). It takes an
-    /// ordinary call instead, as all steps do to hosts of 0.1.0 and 0.2.0, which have no such stream.
-    async fn call(&self, request: pb::ShardRequest) -> Result<pb::ShardReply, Status> {
-        if let Some(reply) = self.calls.call(&request).await? {
-            metrics::counter!("eggs_crossdir_joint_steps_total").increment(1);
-            return Ok(reply);
-        }
-        let mut client = ShardServiceClient::new(self.channel.clone())
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        Ok(client.call(request).await?.into_inner())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use eggs_daemon::{CancellationToken, server};
-    use eggs_proto::pb::shard_service_server::{ShardService, ShardServiceServer};
-    use tonic::{Request, Response};
-
-    use super::*;
-
-    /// Has the services of 0.1.0. The time in each reply is the shard of its request.
-    struct EarlierHost;
-
-    #[tonic::async_trait]
-    impl ShardService for EarlierHost {
-        async fn call(&self, request: Request<pb::ShardRequest>) -> Result<Response<pb::ShardReply>, Status> {
-            let header = pb::ReplyHeader { time: request.into_inner().shard.into(), ..Default::default() };
-            Ok(Response::new(pb::ShardReply { header: Some(header), ..Default::default() }))
-        }
-    }
-
-    #[tokio::test]
-    async fn a_host_without_the_stream_answers_each_step_alone() {
-        let listener = server::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let host = ShardHost::new(channel::connect(&address, None).unwrap());
-        let routes = server::grpc(ShardServiceServer::new(EarlierHost));
-        tokio::spawn(server::serve(listener, routes, CancellationToken::new()));
-        // These are enough steps for an attempt to open the stream.
-        for shard in 0..32 {
-            let reply = host.call(pb::ShardRequest { shard, ..Default::default() }).await.unwrap();
-            assert_eq!(reply.header.unwrap().time, u64::from(shard));
-        }
     }
 }

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use eggs_client::internal::Internal;
 use eggs_client::{ClientError, RemovalState, Usage};
 use eggs_cloud::Bucket;
 use eggs_janitor_core::Share;
@@ -351,6 +352,9 @@ async fn has_lost_all_files(
         return Ok(false);
     }
     match since {
+        Some(since) if Internal(&context.client).has_expired(InodeId(export.directory), since).await? => {
+            Ok(false)
+        }
         Some(since) => has_file(&context.client.at(since), InodeId(export.directory)).await,
         // After a failed round, nothing says what the bucket has, and it may be the last copy.
         None => Ok(true),

@@ -31,6 +31,7 @@ mod limits;
 mod lost;
 mod lost_directories;
 mod lost_spans;
+mod moves;
 mod progress;
 mod rebalance;
 mod recovered;

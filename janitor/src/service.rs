@@ -129,6 +129,7 @@ impl Service {
                 Box::pin(snapshots::run(&context)),
                 Box::pin(tiers::run(&context)),
                 Box::pin(expiry::run(&context)),
+                Box::pin(crate::moves::run(&context)),
                 Box::pin(totals::run(&context)),
                 Box::pin(areas::run(&context)),
                 Box::pin(handovers::run(&context)),

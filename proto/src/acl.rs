@@ -94,6 +94,35 @@ impl Acl {
     }
 }
 
+/// What decides who may use an inode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Protection {
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    pub acl: Option<Acl>,
+}
+
+impl Protection {
+    /// Whether a user with these groups has a `right`, which is one bit of a mode's three (POSIX.1e, 23.1.5).
+    pub fn allows(&self, uid: u32, groups: &[u32], right: u32) -> bool {
+        if uid == self.uid {
+            return self.mode >> 6 & right != 0;
+        }
+        let plain = [Entry { tag: GROUP, rights: 0o7, id: 0 }];
+        let entries = self.acl.as_ref().filter(|acl| acl.is_extended()).map_or(&plain[..], |acl| &acl.0);
+        let named =
+            entries.iter().find(|entry| entry.tag == NAMED_USER && entry.id == uid).map(|entry| entry.rights);
+        let is_member = |entry: &&Entry| match entry.tag {
+            GROUP => groups.contains(&self.gid),
+            tag => tag == NAMED_GROUP && groups.contains(&entry.id),
+        };
+        let of_groups =
+            entries.iter().filter(is_member).map(|entry| entry.rights).reduce(|all, one| all | one);
+        named.or(of_groups).map_or(self.mode, |rights| u32::from(rights) & self.mode >> 3) & right != 0
+    }
+}
+
 /// The value that a stored extended attribute has on an inode with this mode. It differs only for an access ACL.
 pub fn current(name: &[u8], stored: &Bytes, mode: u32) -> Bytes {
     let acl = if name == ACCESS { Acl::parse(stored) } else { None };

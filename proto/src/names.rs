@@ -5,6 +5,17 @@ use crate::limits::{MOUNT_TEXT_BYTES_MAX, NAME_BYTES_MAX, USER_NAME_BYTES_MAX};
 
 /// The end of the name under which `publish` removes the old tree.
 pub const REPLACED: &[u8] = b".replaced-by-publish";
+/// How the name begins under which the original of a move to another area waits for its removal.
+pub const MOVED: &str = ".eggs-moved-";
+/// After the name of such a move's copy: a directory whose key [`MOVER_KEY`] lives as long as the mover.
+pub const MOVER: &[u8] = b"-mover";
+pub const MOVER_KEY: &str = "alive";
+/// The directory that has the multipart uploads of S3.
+pub const UPLOADS: &str = ".eggs-uploads";
+/// An extended attribute of a bucket: its lifecycle rules.
+pub const LIFECYCLE: &str = "eggs.s3.lifecycle";
+/// An extended attribute of the directories that are or were above the prefix of such a rule.
+pub const ABOVE_RULE: &str = "eggs.s3.above_rule";
 /// Begins the name of the copy that a move to another area is making.
 pub const MOVING: &str = ".eggs-moving-";
 

@@ -81,6 +81,22 @@ impl Versioning {
         }
     }
 
+    /// The policy of a directory whose predecessor had these changes.
+    ///
+    /// # Errors
+    /// No directory can have had them.
+    pub fn taken_over(
+        own: Option<Versioning>,
+        changes: &[u64],
+        now: Time,
+    ) -> Result<Option<Versioning>, String> {
+        let all = Versioning::inherit(own, Some(&Versioning { changes: changes.to_vec(), ends_at: 0 }));
+        let is_valid = changes.is_sorted()
+            && changes.last() < Some(&now.0)
+            && all.iter().all(|all| all.changes.len() <= CHANGES_MAX);
+        is_valid.then_some(all).ok_or_else(|| "the changes of versioning".to_owned())
+    }
+
     /// Whether new files get version ids. If not, it is suspended.
     pub fn is_on(&self) -> bool {
         !self.changes.len().is_multiple_of(2)

@@ -89,6 +89,13 @@ impl StoreService for Service {
         Box::pin(async move {
             let Some(joined) = self.store.join(true, &stop).await? else { return Ok(()) };
             let _ = self.handler.registry.set(joined.registry.clone());
+            let shards = eggs_replica::ShardClient::new(
+                joined.map.clone(),
+                self.store.handle().clone(),
+                joined.cluster(),
+                self.handler.secret.clone(),
+            );
+            self.handler.credit.quotas.set_shards(shards);
             let reported = || -> BoxFuture<'_, Reported> { Box::pin(self.reported()) };
             tokio::select! {
                 result = self.store.serve(&joined, advertised, &reported, stop) => result,

@@ -202,7 +202,7 @@ impl Registry {
         if let Op::RemoveShareLink(op) = &mut op {
             Box::pin(self.name_maker(op, &caller)).await?;
         }
-        if let Op::AllowLock(op) = &op {
+        if let Op::AllowLock(op @ pb::AllowLock { search: 0, .. }) = &op {
             Box::pin(self.inner.directories.check_object_lock(InodeId(op.directory))).await?;
         }
         if let Op::AllowMove(op) = &op {

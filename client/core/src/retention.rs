@@ -388,6 +388,15 @@ impl Places {
     /// The last time at which a directory was not at or below `top`. Unset if it always was, and `Time::MAX` if it is not now. A place that
     /// is unknown counts as outside, and so does `top` before a handover has brought its quota.
     pub fn entered_at(&self, directory: InodeId, top: InodeId) -> Time {
+        if directory.is_anchor() {
+            // All its names must be there.
+            let known = self
+                .link_places
+                .iter()
+                .filter(|known| known.anchor == directory)
+                .flat_map(|known| known.directories.keys());
+            return known.map(|&of_link| self.entered_at(of_link, top)).max().unwrap_or(Time::MAX);
+        }
         let mut waiting = vec![(directory, Time::MAX)];
         let mut seen = BTreeMap::<InodeId, Time>::new();
         let own = self.known.get(&top).and_then(|place| place.as_ref()?.retention.as_ref()?.quotas.first());

@@ -152,10 +152,20 @@ impl Shared {
     fn write_and_repeat(
         self: &Arc<Self>,
         shard: ShardId,
-        ops: Vec<write_op::Op>,
+        mut ops: Vec<write_op::Op>,
         deadline: Deadline,
         repeats: fn(&write_op::Op, &pb::WriteResult, &Deadline) -> bool,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
+        if !self.moves_within.lock().is_empty() {
+            // Servers give such a copy the room that they give the parts of an upload.
+            for op in &mut ops {
+                if let write_op::Op::PutSmall(pb::PutSmall { is_of_upload, .. })
+                | write_op::Op::LinkEden(pb::LinkEden { is_of_upload, .. }) = op
+                {
+                    *is_of_upload = true;
+                }
+            }
+        }
         Box::pin(async move {
             let mut backoff = Backoff::default();
             let mut results = self.try_write(shard, ops.clone(), deadline).await?;

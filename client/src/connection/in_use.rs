@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use super::ask::Deadline;
 use super::shared::Shared;
 use crate::Client;
+use crate::internal::Internal;
 
 /// How long one try of a report may take.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,6 +54,16 @@ impl Default for Uses {
 }
 
 impl Uses {
+    fn report(&self, file: InodeId, report: Report) -> pb::HoldFiles {
+        let is_written = self.of(file).state.lock().files.is_written(file);
+        pb::HoldFiles {
+            files: vec![file.0],
+            holder: self.holder,
+            release: report == Report::Closed,
+            is_written,
+        }
+    }
+
     fn of(&self, file: InodeId) -> Arc<OfShard> {
         self.shards.lock().entry(file.shard()).or_default().clone()
     }
@@ -80,6 +91,7 @@ pub struct InUse(Arc<Guard>);
 struct Guard {
     shared: Arc<Shared>,
     file: InodeId,
+    writes: bool,
 }
 
 /// # Reading files
@@ -87,22 +99,34 @@ impl Client {
     /// Marks a version of a file as in use, as a [`FileReader`](crate::FileReader) does. The cluster learns of it after a second, so
     /// brief uses cost no request. If this program is killed, the use ends within two minutes. It does not stop a purge by this same client.
     pub fn use_file(&self, file: InodeId) -> InUse {
+        self.begin_use(file, false)
+    }
+
+    fn begin_use(&self, file: InodeId, writes: bool) -> InUse {
         let shared = self.shared.clone();
         let shard = shared.uses.of(file);
         let mut state = shard.state.lock();
         state.files.open(file, shared.elapsed());
+        state.files.count_writer(file, writes.into());
         if let Some(runtime) = shared.uses.runtime.as_ref().filter(|_| !state.has_task) {
             state.has_task = true;
             runtime.spawn(report_while_open(Arc::downgrade(&shared), shard.clone()));
         }
-        InUse(Arc::new(Guard { shared, file }))
+        InUse(Arc::new(Guard { shared, file, writes }))
+    }
+}
+
+impl Internal<'_> {
+    /// As [`Client::use_file`], for a version that a program is changing. No move to another area leaves it behind.
+    pub fn use_for_writing(self, file: InodeId) -> InUse {
+        self.0.begin_use(file, true)
     }
 }
 
 impl InUse {
     /// Tells the cluster at once. If that fails, it is repeated in the background.
     pub async fn report(&self) {
-        let Guard { shared, file } = &*self.0;
+        let Guard { shared, file, .. } = &*self.0;
         let shard = shared.uses.of(*file);
         shard.state.lock().files.hurry(*file);
         shared.report_uses(&shard).await;
@@ -114,7 +138,9 @@ impl Drop for Guard {
         let shard = self.shared.uses.of(self.file);
         let needs_task = {
             let mut state = shard.state.lock();
-            state.files.close(self.file) && !std::mem::replace(&mut state.is_releasing, true)
+            let has_stopped_writing = self.writes && state.files.count_writer(self.file, -1);
+            (state.files.close(self.file) || has_stopped_writing)
+                && !std::mem::replace(&mut state.is_releasing, true)
         };
         if let Some(runtime) = self.shared.uses.runtime.as_ref().filter(|_| needs_task) {
             let shared = self.shared.clone();
@@ -160,7 +186,7 @@ impl Shared {
         let client = Client::new(self.clone());
         let _uses: Vec<InUse> = files.iter().map(|&file| client.use_file(file)).collect();
         let op = |file: &InodeId| {
-            let hold = pb::HoldFiles { files: vec![file.0], holder: self.uses.holder, release: false };
+            let hold = self.uses.report(*file, Report::Open);
             pb::WriteOp { op: Some(Op::HoldFiles(hold)) }
         };
         let deadline = Deadline::new(EARLY_REPORT_TIMEOUT);
@@ -197,10 +223,7 @@ impl Shared {
     async fn try_send_uses(self: &Arc<Self>, reports: &[(InodeId, Report)]) -> bool {
         let Some((first, _)) = reports.first() else { return true };
         // Each file has its own operation, because a revoked grant refuses a whole one.
-        let op = |&(file, report): &(InodeId, Report)| {
-            let release = report == Report::Closed;
-            Op::HoldFiles(pb::HoldFiles { files: vec![file.0], holder: self.uses.holder, release })
-        };
+        let op = |&(file, report): &(InodeId, Report)| Op::HoldFiles(self.uses.report(file, report));
         let ops = reports.iter().map(op).collect();
         // A shard refuses them until it has the cluster's level.
         let is_settled = |result: &pb::WriteResult| match &result.result {

@@ -99,6 +99,7 @@ requests! {
     ListUserGroups(ListUserGroups) => UserGroups(UserGroups), "groups";
     SetGrant(SetGrant) => Registered(Registered), "a grant";
     ListGrants(ListGrants) => Grants(Grants), "grants";
+    AllowLock(AllowLock) => Registered(Registered), "lock";
     ListAreas(ListAreas) => Areas(AreaList), "areas";
     FinishArea(FinishArea) => Registered(Registered), "an area";
     FindSettings(FindSettings) => Settings(FoundSettings), "settings";

@@ -96,6 +96,8 @@ pub(crate) struct Shared {
     pub reporter: Mutex<Option<Reporter>>,
     pub placings: Mutex<PlacementCache>,
     pub budgets: Mutex<Budgets>,
+    /// The quotas within which this client is moving something by a copy.
+    pub moves_within: Mutex<Vec<eggs_proto::InodeId>>,
     /// Held while the usage of a quota is counted, so that callers share a count.
     pub counting: tokio::sync::Mutex<()>,
     pub runtimes: OnceLock<Runtimes>,
@@ -161,6 +163,7 @@ impl Shared {
             reporter: Mutex::default(),
             placings: Mutex::default(),
             budgets: Mutex::default(),
+            moves_within: Mutex::default(),
             counting: tokio::sync::Mutex::default(),
             runtimes: OnceLock::new(),
             holding: OnceLock::new(),

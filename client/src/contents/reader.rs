@@ -57,8 +57,7 @@ pub(crate) struct Open {
     ahead: Ahead,
     /// When the file was held for the last time, or opened. `None` if it must be held at once.
     held: Mutex<Option<Instant>>,
-    /// Set when it is opened or first read. `None` inside if all contents came with the metadata.
-    in_use: OnceLock<Option<InUse>>,
+    in_use: OnceLock<InUse>,
 }
 
 /// # Reading files
@@ -195,9 +194,6 @@ impl FileReader {
         let attributes = opened.attributes.clone().ok_or_else(|| ClientError::not_found(what))?;
         let grows_from = optional(attributes.grows_from).unwrap_or(inode);
         let areas = attributes.areas.clone();
-        let inline =
-            opened.spans.iter().filter(|span| span.blocks.is_none()).map(|span| u64::from(span.size));
-        let has_contents = attributes.own_size.is_none() && inline.sum::<u64>() == attributes.size;
         // An answer from memory has neither spans nor pieces. The first read asks for them.
         let lacks_pieces = attributes.own_size.is_some() && opened.composed.is_none();
         let is_from_memory = attributes.size > 0 && opened.spans.is_empty() && opened.composed.is_none();
@@ -223,7 +219,7 @@ impl FileReader {
             is_from_memory,
             ahead: Ahead::default(),
             held,
-            in_use: if has_contents { OnceLock::from(None) } else { OnceLock::new() },
+            in_use: OnceLock::new(),
         };
         Ok(FileReader { open: Arc::new(open) })
     }
@@ -395,7 +391,7 @@ impl Open {
 
     /// Holds the file if that was long ago. The file may have lost its name, and the collector leaves held files.
     fn hold(&self) {
-        self.in_use.get_or_init(|| Some(self.resolver.reading.client.use_file(self.metadata.inode)));
+        self.in_use.get_or_init(|| self.resolver.reading.client.use_file(self.metadata.inode));
         let mut held = self.held.lock();
         // Nothing is collected before all hosts are upgraded.
         if held.is_some_and(|held| held.elapsed() < HOLD / 2)

@@ -15,7 +15,7 @@ use crate::names::by_path::{
     DIRECTORY_MODE, attributes_or, check_directory, check_name, done, done_at, file_attributes, link_reply,
 };
 use crate::names::listing::Listing;
-use crate::names::locked_keys::has_object_lock;
+use crate::names::locked_keys::{Leaving, has_object_lock};
 use crate::names::more_attributes::More;
 use crate::names::path::Path;
 use crate::names::rename::{NewParent, RenameWords};
@@ -266,6 +266,10 @@ impl Directory {
         let words = RenameWords { from: &from_text, to: &to_text };
         // Under `object-lock`, the look-up must tell whether it is a directory.
         if self.inode == directory.inode && !has_object_lock(&self.policies) {
+            if let Some(inode) = known {
+                let leaving = Leaving { parent: self.inode, name: &old, inode, policies: &self.policies };
+                self.client.check_expiry_stays(leaving, (self.inode, &new), &from_text).await?;
+            }
             return self.client.rename_within(self.inode, old, new, replace, words).await;
         }
         // The coordinator may refuse a directory because of where it has moved since.

@@ -46,6 +46,15 @@ impl<'a> Internal<'a> {
     pub fn check_keeps_keys(self, op: &'a pb::AllowMove) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let [directory, target, new_directory] = [op.directory, op.target, op.new_directory].map(InodeId);
+            if new_directory.is_null() {
+                return match self.0.may_have_locked_version(target).await? {
+                    true => Err(refusal(
+                        "a directory cannot be removed or exchanged while it has the policy object-lock",
+                        "",
+                    )),
+                    false => Ok(()),
+                };
+            }
             if op.died_at != 0 {
                 let name = op.name.clone();
                 let death = Death {

@@ -73,6 +73,8 @@ impl Client {
                 let (old_directory, target, new_directory) = (old.directory, old.target(), new.inode);
                 check_directory(new_directory, &words.to)?;
                 self.check_may_move(leaving(&old, &old_name), words.from).await?;
+                self.check_expiry_stays(leaving(&old, &old_name), (new_directory, &new_name), words.from)
+                    .await?;
                 if old_directory == new_directory {
                     return self.rename_within(new_directory, old_name, new_name, replace, words).await;
                 }
@@ -164,6 +166,21 @@ impl Client {
                 }
                 self.check_may_move(leaving(&first, &name), one_text).await?;
                 self.check_may_move(leaving(&second, &other_name), other_text).await?;
+                // `publish` expects its inodes, and has handed the policies over.
+                if expected.is_none() {
+                    self.check_expiry_stays(
+                        leaving(&first, &name),
+                        (second.directory, &other_name),
+                        one_text,
+                    )
+                    .await?;
+                    self.check_expiry_stays(
+                        leaving(&second, &other_name),
+                        (first.directory, &name),
+                        other_text,
+                    )
+                    .await?;
+                }
                 if first.directory == second.directory {
                     if expected.is_some() {
                         self.wait_for_upgrade("exchange the names whatever they lead to", &what).await?;

@@ -60,6 +60,7 @@ impl Directory {
             let leaving =
                 Leaving { parent: self.inode, name: from, inode: target, policies: self.policies() };
             self.client.check_may_move(leaving, &self.what(from)).await?;
+            self.client.check_expiry_stays(leaving, (directory.inode, to), &self.what(from)).await?;
             let to = (directory.inode, to, directory.policies());
             let _claim = self.client.admit_move((target, &self.policies), to, &what).await?;
             let op = pb::Move {

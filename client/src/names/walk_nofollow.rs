@@ -29,8 +29,8 @@ pub struct Reached {
     pub areas: Vec<u64>,
     /// The last edge, if it leads to a file. For a hard link, its target is the link.
     pub entry: Option<pb::Entry>,
-    /// Of the last edge, as in [`pb::KeyState`].
-    pub(crate) arrived_at: u64,
+    /// Of the last edge.
+    pub(crate) key_state: pb::KeyState,
     /// The spans of `inode`, if they were asked for.
     pub(crate) opened: Option<(pb::Opened, String)>,
 }
@@ -89,9 +89,9 @@ impl DirectoryView {
                 key_state: walked.key_state,
                 ..pb::Entry::default()
             });
-            let arrived_at = walked.key_state.unwrap_or_default().arrived_at;
+            let key_state = walked.key_state.unwrap_or_default();
             let opened = (opens && inode.is_file() && metadata.is_some()).then(|| (walked.opened(), what));
-            Ok(Reached { depth, directory, inode, named_at, metadata, areas, entry, arrived_at, opened })
+            Ok(Reached { depth, directory, inode, named_at, metadata, areas, entry, key_state, opened })
         })
     }
 }

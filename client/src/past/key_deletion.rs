@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 
 use super::key_place::KeyPlace;
 use crate::connection::link_count::mark;
-use crate::error::{ClientError, Refusal, Result};
+use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::internal::Internal;
 use crate::names::by_path::{done_at, is_changed, link_reply};
 use crate::types::{Death, MoreAttributes, NewAttributes, Replace};
@@ -168,15 +168,39 @@ impl<'a> Internal<'a> {
                     Plan::Drop(plan) if is_expected(&plan.version, expected) => plan,
                     Plan::Drop(_) => return Ok(Dropped::Missing),
                 };
+                let copied = left.as_ref().filter(|_| plan.undelete.is_some());
+                // A purge may have taken its file at another path.
+                if let Some(gone) = copied
+                    && if_found(self.0.open_version(gone).await)?.is_none()
+                {
+                    self.drop_version(&place, name, gone.id, None).await?;
+                    continue;
+                }
                 match self.0.carry_out(&plan, left.as_ref(), &what).await {
                     Ok(()) if plan.is_partial => {}
-                    Ok(()) => return Ok(Dropped::Done(Box::new(plan.version))),
+                    Ok(()) => {
+                        if let Some(original) = copied {
+                            self.drop_stray_copy(&place, name, original).await?;
+                        }
+                        return Ok(Dropped::Done(Box::new(plan.version)));
+                    }
                     Err(error) if matches!(error.refusal(), Some(Refusal::Changed | Refusal::NotOwned)) => {}
                     Err(error) => return Err(error),
                 }
             }
             Err(ClientError::of(ShardError::Changed, &what))
         })
+    }
+
+    /// Another client may have dropped a version while its stand-in was being written. That then shows by itself.
+    async fn drop_stray_copy(self, place: &KeyPlace, name: &Bytes, original: &KeyVersion) -> Result<()> {
+        let latest = self.find_version(place, name, None).await?;
+        match latest
+            .filter(|latest| !latest.is_marker() && latest.entry.at_key().stands_for == original.since().0)
+        {
+            Some(copy) => self.drop_version(place, name, copy.id, None).await.map(drop),
+            None => Ok(()),
+        }
     }
 
     /// Drops the `null` versions of a key that a newer one hides, so that their space returns.

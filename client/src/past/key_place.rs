@@ -11,7 +11,6 @@ use futures_util::future::{BoxFuture, OptionFuture, try_join, try_join_all};
 use crate::error::{Result, if_found};
 use crate::internal::Internal;
 use crate::names::changed::SomeNames;
-use crate::names::locked_keys::has_object_lock;
 use crate::types::{Death, ListOptions};
 use crate::upkeep::Upkeep;
 use crate::{Client, Directory, Reached};
@@ -113,7 +112,12 @@ impl KeyPlace {
             let arrival = |parent, at| (at != 0).then(|| Arrival { at, parent, name: name.clone() });
             if let Some((parent, reached)) = self.place.living.zip(reached) {
                 found.stays = self.stays_of_living(parent, name, &reached).await?;
-                found.arrivals.extend(arrival(parent, reached.arrived_at));
+                let of_predecessors = found.stays.iter().skip(1).map(|stay| stay.time.since);
+                found.arrivals.extend(
+                    of_predecessors
+                        .chain([reached.key_state.arrived_at])
+                        .filter_map(|at| arrival(parent, at)),
+                );
                 found.place.versioned = reached.directory.versioned();
                 found.place.living = Some(reached.inode);
                 found.living = Some(reached.directory);
@@ -188,7 +192,7 @@ impl KeyPlace {
         let own = reached.metadata.as_ref().and_then(|found| found.policies.as_ref()).and_then(Versioned::of);
         let above = self.stays.iter().find(|stay| stay.directory == parent && stay.time.lasts());
         if let Some(above) = above.filter(|_| own.is_none()) {
-            let key_state = Some(pb::KeyState { arrived_at: reached.arrived_at, ..Default::default() });
+            let key_state = Some(reached.key_state);
             return Ok(Vec::from_iter(above.below(&pb::Entry {
                 target: reached.inode.0,
                 key_state,
@@ -196,28 +200,29 @@ impl KeyPlace {
             })));
         }
         let mut stays = vec![Stay::always(reached.inode)];
-        let replaced = reached.metadata.as_ref().and_then(crate::Metadata::predecessor);
-        if reached.arrived_at < began_at(&versioned).0 || replaced.is_none() {
+        let pb::KeyState { arrived_at, was_exchanged, .. } = reached.key_state;
+        // The note only tells `publish` from another exchange. The entries say what was replaced, and no writer can forge those.
+        let was_published = reached.metadata.as_ref().and_then(crate::Metadata::predecessor).is_some();
+        if arrived_at < began_at(&versioned).0 || !was_published {
             return Ok(stays);
         }
-        let predecessors = predecessors(&self.client, parent, name, began_at(&versioned)).await?;
-        // Any writer can forge the note, but not the entries.
-        if predecessors.first().map(|first| InodeId(first.target)) != replaced {
-            return Ok(stays);
-        }
-        for entry in predecessors {
+        stays[0].time.since = if was_exchanged { arrived_at } else { 0 };
+        for entry in predecessors(&self.client, parent, name, began_at(&versioned)).await? {
             let mut stay = Stay::always(InodeId(entry.target));
-            stay.time.until = entry.died_at;
-            stays.iter_mut().rev().take(1).for_each(|next| next.time.since = entry.died_at);
+            let pb::KeyState { arrived_at, was_exchanged, .. } = entry.at_key();
+            stay.time = Interval { since: if was_exchanged { arrived_at } else { 0 }, until: entry.died_at };
+            // No key shows a replaced tree while it is removed, unless it is published again.
+            if stays.iter().any(|later| later.directory == stay.directory) {
+                stay.claim.until = entry.died_at;
+            }
+            if let Some(next) = stays.last_mut() {
+                next.time.since = entry.died_at;
+            }
             stays.push(stay);
         }
-        if has_object_lock(reached.directory.policies()) {
-            stays[0].time = Interval::ALWAYS;
+        for stay in &mut stays {
+            stay.claim.since = stay.time.since;
         }
-        // A tree that was published twice has versions in both times.
-        let all = stays.clone();
-        let is_twice = |stay: &Stay| all.iter().filter(|other| other.directory == stay.directory).count() > 1;
-        stays.iter_mut().filter(|stay| is_twice(stay)).for_each(|stay| stay.claim = stay.time);
         Ok(stays)
     }
 

@@ -5,6 +5,7 @@ mod elsewhere;
 pub(crate) mod key_deletion;
 pub(crate) mod key_place;
 pub(crate) mod key_versions;
+mod lock_search;
 pub(crate) mod object_lock;
 pub(crate) mod purge;
 pub(crate) mod purged;

@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use eggs_proto::limits::PATH_BYTES_MAX;
+use eggs_proto::names::UPLOADS;
 use eggs_proto::pb::change_handover::Change;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::settings::{DIRECTORIES_MAX, Setting};
@@ -69,6 +70,18 @@ impl Pair {
         old.filter(|(name, _)| own.iter().all(|own| own.0 != *name)).map(|(_, policy)| policy).collect()
     }
 
+    /// Lets the versions of the old directory keep their ids. That needs an admin of the cluster.
+    async fn give_past_of_versioning(&self, client: &Client) -> Result<()> {
+        let Some(old) = pb::Versioning::of(&self.old.policies) else { return Ok(()) };
+        let directory = self.new.directory;
+        let op = pb::SetRetention {
+            directory: directory.0,
+            versioning_changes: old.changes.clone(),
+            ..Default::default()
+        };
+        client.change(directory, Op::SetRetention(op)).await
+    }
+
     /// The same, as the registry records them.
     pub fn missing_bits(&self) -> pb::CopiedPolicies {
         let bits = |of: &Settings| Policy::with_bits(&of.policies).iter().map(|(bit, _)| bit).sum::<u32>();
@@ -124,6 +137,13 @@ impl Handover {
         !self.request.renamed_to.is_empty()
     }
 
+    /// Whether the versions of the old directory stay at their keys.
+    pub(super) fn keeps_versions(&self, pair: &Pair) -> bool {
+        !self.is_move()
+            && self.client.shared.map().has_level_drives
+            && pb::Versioning::of(&pair.old.policies).is_some()
+    }
+
     /// The path of a directory of the old tree, for messages.
     pub(super) fn what(&self, below: &[u8]) -> String {
         String::from_utf8_lossy(&[&self.request.path[..], below].concat()).into_owned()
@@ -146,7 +166,8 @@ impl Handover {
                 add(&pair.old, name, "the new directory has its own");
             }
         }
-        for old in &self.unpaired {
+        // The gateway makes its directory for uploads again.
+        for old in self.unpaired.iter().filter(|old| !old.path.ends_with(UPLOADS.as_bytes())) {
             let is_too_long = old.path.len() >= PATH_BYTES_MAX;
             let reason =
                 if is_too_long { "its path is too long" } else { "the new tree has no such directory" };
@@ -187,9 +208,13 @@ impl Handover {
         Box::pin(async move {
             for pair in &self.pairs {
                 let what = self.what(&pair.old.path);
+                if self.keeps_versions(pair) {
+                    pair.give_past_of_versioning(&self.client).await.map_err(|error| error.on(&what))?;
+                }
                 for policy in pair.missing() {
                     policy.set(&self.client, pair.new.directory).await.map_err(|error| error.on(&what))?;
                 }
+                self.copy_marks_of_rule(pair).await.map_err(|error| error.on(&what))?;
                 if pair.old.has(Setting::Keys) {
                     let old = self.client.names_in(pair.old.directory, &what)?;
                     let new = self.client.names_in(pair.new.directory, &what)?;

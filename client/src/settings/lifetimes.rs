@@ -58,6 +58,7 @@ impl LifetimeChange {
             unset: unset.map(|(word, _)| *word as u32).collect(),
             now: self.at_once,
             versioning: self.versioning.into(),
+            versioning_changes: Vec::new(),
         }
     }
 }

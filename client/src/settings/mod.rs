@@ -4,6 +4,8 @@
 //! area put another inode in that place. Both make a [`handover`], which [`request`] runs here or leaves to the janitor. Code that removes
 //! directories of its own accord asks [`find`] first.
 
+pub(crate) mod expiry;
+pub(crate) mod exposure;
 pub(crate) mod find;
 pub(crate) mod handover;
 mod keys;

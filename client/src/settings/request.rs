@@ -12,13 +12,14 @@ use eggs_proto::limits::PATH_BYTES_MAX;
 use eggs_proto::pb::HandoverState::{HandoverDone, HandoverRunning, HandoverWaiting};
 use eggs_proto::pb::change_handover::Change;
 use eggs_proto::settings::{DIRECTORIES_MAX, Setting};
-use eggs_proto::{ServiceError, ShardError, Time, pb};
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 use futures_util::future::BoxFuture;
 
 use super::handover::{Handover, Pair};
 use super::policies::Policy;
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
+use crate::internal::Internal;
 use crate::names::locked_keys::{check_may_replace, has_object_lock, refusal};
 use crate::names::path::Path;
 use crate::types::{Replace, Resolved};
@@ -33,6 +34,7 @@ const PREFERRED_BUSY: Duration = Duration::from_secs(60);
 /// Marking a large tree as an area takes long.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1800);
 
+const WITHOUT_JANITOR: &str = "while no janitor works";
 const UNTIL_UPGRADED: &str = "until all hosts have the new version";
 
 /// The refusals that keep their kind on the way from the janitor to the user.
@@ -66,7 +68,7 @@ impl Handover {
         self.pairs.iter().filter_map(of_pair).max().unwrap_or(Janitor::Unneeded)
     }
 
-    fn janitor_for(&self, setting: Setting, Pair { old, new }: &Pair) -> Janitor {
+    fn janitor_for(&self, setting: Setting, pair @ Pair { old, new }: &Pair) -> Janitor {
         let policies = Policy::all_of(&old.policies);
         let is_of_admin = policies.iter().any(|(_, policy)| policy.is_of_admin());
         let is_admin_of_both = self.role_in(&old.areas).min(self.role_in(&new.areas)) >= Role::Admin;
@@ -74,7 +76,7 @@ impl Handover {
             Setting::Quota | Setting::Policies if self.role_in(&[]) >= Role::Admin => Janitor::Unneeded,
             Setting::Policies if !is_of_admin => Janitor::Unneeded,
             // The admin of an area may set all but `daily`, `weekly` and `locked`.
-            Setting::Policies if is_admin_of_both => Janitor::Preferred,
+            Setting::Policies if is_admin_of_both && !self.keeps_versions(pair) => Janitor::Preferred,
             // Snapshots and mounts are found by their paths, too, but a move changes those.
             Setting::Snapshots | Setting::Mount if self.is_move() => Janitor::Needed,
             Setting::Snapshots | Setting::Mount | Setting::Keys | Setting::ShareLinks => Janitor::Preferred,
@@ -119,7 +121,7 @@ impl Handover {
             } else if self.client.ask_janitor(self.request.clone(), janitor).await? {
                 return Ok(());
             } else {
-                "while no janitor works"
+                WITHOUT_JANITOR
             };
             if janitor == Janitor::Needed {
                 return Err(self.impossible(why));
@@ -165,23 +167,53 @@ impl Handover {
     }
 }
 
-impl Client {
-    /// Refuses early if no copy of this directory can get its settings: for the cluster's level, or for object locks.
-    #[doc(hidden)]
-    pub fn check_level_for_handover<'a>(&'a self, original: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+impl<'a> Internal<'a> {
+    /// Refuses before anything is copied, if a copy of this directory could not get its settings in the directory `into`.
+    pub fn check_handover(self, original: &'a [u8], into: Option<InodeId>) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            let client = self.0;
             let path = Path::parse(original)?;
-            let found = self.at(Time::ZERO).lookup(original).await?;
-            // No successor needs fewer rights than the tree itself.
-            let mut request = self.handover_request((&path, &found), (&path, &found));
+            let found = client.at(Time::ZERO).lookup(original).await?;
+            // The tree itself stands for its copy.
+            let mut request = client.handover_request((&path, &found), (&path, &found));
             request.renamed_to = path.names.last().cloned().unwrap_or_default();
-            let handover = Handover::plan(self, request).await?;
+            let mut handover = Handover::plan(client, request).await?;
             handover.check_object_locks().await?;
+            if let Some(into) = into {
+                let areas = client.wire_attributes(into).await?.areas;
+                for pair in &mut handover.pairs {
+                    pair.new.areas.clone_from(&areas);
+                    pair.new.registered = pb::RegisteredSettings::default();
+                }
+                handover.check().await?;
+            }
             match handover.janitor() {
-                Janitor::Needed if !self.has_handovers().await? => Err(handover.impossible(UNTIL_UPGRADED)),
+                Janitor::Needed if !client.has_handovers().await? => Err(handover.impossible(UNTIL_UPGRADED)),
+                Janitor::Needed if into.is_some() && !client.has_janitor().await? => {
+                    Err(handover.impossible(WITHOUT_JANITOR))
+                }
                 _ => Ok(()),
             }
         })
+    }
+}
+
+impl Client {
+    async fn has_janitor(&self) -> Result<bool> {
+        let began = Instant::now();
+        while began.elapsed() < JANITOR_TIMEOUT {
+            // No request has this id.
+            if self
+                .shared
+                .ask_registry(pb::ListHandovers { id: u64::MAX, ..Default::default() })
+                .await?
+                .has_janitor
+            {
+                return Ok(true);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(false)
     }
 
     /// Renames `copy`, which is a copy of the directory `original`, to `to` in the same directory, and hands the settings in the original

@@ -78,7 +78,8 @@ fn refusal(path: &str, limit: Limit, used: Amount, more: Amount, what: &str) -> 
 }
 
 impl Claim {
-    fn new(client: &Client, quotas: Vec<InodeId>) -> Claim {
+    fn new(client: &Client, mut quotas: Vec<InodeId>) -> Claim {
+        quotas.retain(|quota| !client.shared.moves_within.lock().contains(quota));
         Claim {
             client: client.clone(),
             quotas,
@@ -181,6 +182,51 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         self.shrink(Amount::default());
+    }
+}
+
+/// While this lives, the client may copy within some quotas although they are full, because it will delete the original.
+#[derive(Debug)]
+pub struct MoveWithin {
+    client: Client,
+    quotas: Vec<InodeId>,
+}
+
+impl Drop for MoveWithin {
+    fn drop(&mut self) {
+        let mut all = self.client.shared.moves_within.lock();
+        for quota in &self.quotas {
+            if let Some(index) = all.iter().position(|other| other == quota) {
+                all.swap_remove(index);
+            }
+        }
+    }
+}
+
+impl<'a> Internal<'a> {
+    /// Begins a move of `original` between two directories by a copy.
+    ///
+    /// # Errors
+    /// The deleted original would push other files out of a limited history.
+    pub fn move_within(
+        self,
+        original: InodeId,
+        from: &'a Directory,
+        to: &'a Directory,
+    ) -> BoxFuture<'a, Result<MoveWithin>> {
+        Box::pin(async move {
+            let client = self.0;
+            let quotas =
+                Vec::from_iter(quotas_of(&from.policies).filter(|quota| to.quotas().contains(quota)));
+            for quota in totals::quotas(&from.policies)
+                .iter()
+                .filter(|quota| quotas.contains(&InodeId(quota.directory)))
+            {
+                client.check_history_fits(quota, original, &from.text).await?;
+            }
+            client.shared.moves_within.lock().extend(&quotas);
+            Ok(MoveWithin { client: client.clone(), quotas })
+        })
     }
 }
 
@@ -340,6 +386,22 @@ impl Client {
             self.shared.budgets.lock().learn_above(directory, known.clone(), self.shared.elapsed());
             Ok(known)
         })
+    }
+
+    async fn check_history_fits(&self, quota: &pb::Quota, original: InodeId, what: &str) -> Result<()> {
+        let Some(limit) = quota.history_bytes else { return Ok(()) };
+        let top = InodeId(quota.directory);
+        let past = self.census().await?.usage(top).await?.past_bytes;
+        let more = self.amount_of(original).await?.bytes;
+        if past == 0 || more == 0 || past.saturating_add(more) <= limit {
+            return Ok(());
+        }
+        let reason = format!(
+            "the original would become history, and push other deleted files out of the {} that {} keeps; raise that limit, or use cp and rm",
+            size(limit),
+            self.quota_path(top).await
+        );
+        Err(ClientError::refused(Refusal::Other, reason, what))
     }
 
     /// What an inode and all below it add to a directory. One that is gone adds nothing, and the change says so itself.

@@ -91,7 +91,7 @@ impl Claims {
         }
     }
 
-    /// For [`Claims::of_links`] and [`Claims::link_places`] alone, which need no snapshots and no cluster secret.
+    /// For the questions about hard links alone, which need no snapshots and no cluster secret.
     pub fn for_writer(upkeep: &Upkeep) -> Claims {
         Claims::new(upkeep, Keepers::default(), LEVEL_LOANS)
     }
@@ -113,6 +113,29 @@ impl Claims {
         })
     }
 
+    /// The anchors of the hard links in a directory whose totals have history.
+    pub fn anchors_with_history(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<InodeId>>> {
+        Box::pin(async move {
+            let mut anchors = Vec::new();
+            let mut next = Some(InodeId::NULL);
+            while let Some(after) = next {
+                let page = self.children(directory, after).await?;
+                next = page.children.last().filter(|_| page.more).map(|last| InodeId(last.inode));
+                let with_history = page
+                    .children
+                    .iter()
+                    .filter(|child| child.totals.is_some_and(|totals| totals.past_files > 0));
+                for link in Vec::from_iter(
+                    with_history.map(|child| InodeId(child.inode)).filter(|child| child.is_link()),
+                ) {
+                    let linked = self.upkeep.attributes_of(link).await?.and_then(|file| file.linked);
+                    anchors.extend(linked.map(|linked| InodeId(linked.anchor)));
+                }
+            }
+            Ok(anchors)
+        })
+    }
+
     /// `None` if a link cannot be found, as for some seconds after a move.
     pub fn link_places(&self, anchor: InodeId) -> BoxFuture<'_, Result<Option<LinkPlaces>>> {
         Box::pin(async move {
@@ -129,7 +152,7 @@ impl Claims {
                     name = self.upkeep.older_entry(&entry).await?;
                 }
             }
-            directories.remove(&anchor);
+            directories.retain(|directory, _| !directory.is_anchor());
             Ok(Some(LinkPlaces { anchor, directories }))
         })
     }

@@ -2,7 +2,7 @@
 //!
 //! Memory: one span while it is copied; the ids of one shard's objects while they are compared.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -212,7 +212,7 @@ impl Upkeep {
                 let of_block = ShardId(block.to_be_bytes()[0]);
                 if shard != Some(of_block) {
                     self.confirm(bucket, shard.replace(of_block), &mut suspects, &mut found).await?;
-                    known = self.blocks_of_shard(of_block, bucket).await?;
+                    known = self.blocks_of_shard(of_block, bucket).await?.0;
                 }
                 if !known.contains(&block) && suspects.len() < SUSPECTS_MAX {
                     suspects.push((BlockId(block), object));
@@ -234,7 +234,7 @@ impl Upkeep {
         found: &mut (impl FnMut(pb::ListedObject) + Send),
     ) -> Result<()> {
         let Some(shard) = shard.filter(|_| !suspects.is_empty()) else { return Ok(()) };
-        let known = self.blocks_of_shard(shard, bucket).await?;
+        let known = self.blocks_of_shard(shard, bucket).await?.0;
         suspects.retain(|(block, _)| !known.contains(&block.0));
         let expected = |(block, _): &(BlockId, _)| pb::ExpectedBlock {
             block_service: bucket.0,
@@ -277,13 +277,23 @@ impl Upkeep {
     }
 
     /// The blocks that a shard has on a disk or bucket. The garbage comes last, because blocks of files become garbage, and never the reverse.
-    pub async fn blocks_of_shard(&self, shard: ShardId, service: BlockServiceId) -> Result<BTreeSet<u64>> {
+    /// Also returns whether those are all: the garbage of a large file is listed only in part.
+    pub async fn blocks_of_shard(
+        &self,
+        shard: ShardId,
+        service: BlockServiceId,
+    ) -> Result<(BTreeSet<u64>, bool)> {
+        let mut unlisted = BTreeMap::new();
         let (mut after, mut known) = (Some(InodeId::NULL), BTreeSet::new());
         while let Some(from) = after {
             let page = self.files_of_service(shard, service.0, from, PAGE_ENTRIES_MAX).await?;
             after = page.files.last().filter(|_| page.more).map(|last| InodeId(last.file));
             for file in page.files {
                 let spans = if_found(self.spans_in_writing(InodeId(file.file)).await)?.unwrap_or_default();
+                unlisted.extend(
+                    (spans.is_empty() && (file.published || file.expired))
+                        .then_some((file.file, file.blocks)),
+                );
                 let blocks = spans.iter().flat_map(Span::all_blocks);
                 known
                     .extend(blocks.filter(|block| block.block_service == service.0).map(|block| block.block));
@@ -293,8 +303,13 @@ impl Upkeep {
         loop {
             let page = self.garbage_of_shard(shard, list).await?;
             let there = page.blocks.iter().filter(|garbage| garbage.block_service == service.0);
-            known.extend(there.map(|garbage| garbage.block));
-            let Some(last) = page.blocks.last().filter(|_| page.more) else { return Ok(known) };
+            for garbage in there {
+                known.insert(garbage.block);
+                unlisted.entry(garbage.file).and_modify(|blocks| *blocks = blocks.saturating_sub(1));
+            }
+            let Some(last) = page.blocks.last().filter(|_| page.more) else {
+                return Ok((known, unlisted.values().all(|&blocks| blocks == 0)));
+            };
             list.after_file = last.file;
         }
     }

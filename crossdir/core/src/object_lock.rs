@@ -4,6 +4,18 @@ use bytes::Bytes;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{InodeId, pb};
 
+/// The questions for the directories that a request would remove or replace. Only those with the policy `object-lock` of their own need them.
+pub fn removals(op: &Op) -> Vec<pb::AllowMove> {
+    let targets = match op {
+        Op::Rmdir(op) => vec![op.target],
+        Op::Move(op) => vec![op.replaced_directory],
+        Op::Exchange(op) => vec![op.target, op.other_target],
+        _ => Vec::new(),
+    };
+    let directories = targets.into_iter().filter(|&target| InodeId(target).is_directory());
+    directories.map(|target| pb::AllowMove { target, ..Default::default() }).collect()
+}
+
 /// One question for each directory that a request would give another name.
 pub fn questions(op: &Op) -> Vec<pb::AllowMove> {
     let leaves =

@@ -20,7 +20,7 @@
 //! - **S3-7** No request replaces, moves or deletes a link or a special file (`bucket`).
 //! - **S3-8** An unsigned request reads a snapshot, an old version or a marker only with the pass of `anonymous-history` (`callers`).
 //! - **S3-9** Other contents have another ETag and a later time, and the permissions of the file that they replace (`bucket`).
-//! - **S3-10** A version stays until it is dropped or a rule ends it (`eggs_proto::versions`).
+//! - **S3-10** A version keeps its key, id, time and bytes until it is dropped or a rule ends it (`eggs_proto::versions`).
 //! - **S3-11** A key shows its newest version at every instant, or a marker if that version cannot come back (`bucket`).
 //! - **S3-12** Expiry removes only the version that was due (`eggs_janitor_core::expiry`).
 //! - **S3-13** No login ends a locked version before its date (`eggs_shard_core`).

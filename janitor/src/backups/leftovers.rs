@@ -121,7 +121,10 @@ async fn sweep_rival(
         for _ in 0..2 {
             if !unknown.is_empty() {
                 let known = context.upkeep.blocks_of_shard(shard, BlockServiceId(disk.id)).await;
-                let known = known.map_err(|error| error.to_string())?;
+                let (known, are_all) = known.map_err(|error| error.to_string())?;
+                if !are_all {
+                    return Err(format!("shard {shard} has garbage that a backup may name"));
+                }
                 unknown.retain(|block| !known.contains(block));
             }
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use eggs_client::upkeep::Claims;
 use eggs_client::{Census, ClientError};
 use eggs_janitor_core::collect::{Sum, Visit};
 use eggs_janitor_core::limits::History;
@@ -65,16 +66,16 @@ impl Count {
             let visit = Visit::new(round.rule(places, directory), round.now);
             let read = async {
                 count.read(context, directory, visit, entered_at).await?;
-                census.children(directory).await
+                below(context, &census, directory).await
             };
             let children = match read.await {
                 Err(error) if error.is_not_found() => continue,
                 children => children?,
             };
-            for child in children.into_iter().filter(|child| child.usage.past_files > 0) {
-                if count.oldest.len() < COUNTED_MAX && !count.oldest.contains_key(&child.inode) {
-                    count.oldest.insert(child.inode, Time::MAX);
-                    waiting.push(child.inode);
+            for child in children {
+                if count.oldest.len() < COUNTED_MAX && !count.oldest.contains_key(&child) {
+                    count.oldest.insert(child, Time::MAX);
+                    waiting.push(child);
                 }
             }
         }
@@ -109,4 +110,15 @@ impl Count {
             rest(effort(context), began).await;
         }
     }
+}
+
+/// The directories in one that have history, and the anchors of its hard links.
+async fn below(context: &Context, census: &Census, directory: InodeId) -> Result<Vec<InodeId>, ClientError> {
+    if directory.is_anchor() {
+        return Ok(Vec::new());
+    }
+    let mut below = Claims::for_writer(&context.upkeep).anchors_with_history(directory).await?;
+    let children = census.children(directory).await?;
+    below.extend(children.into_iter().filter(|child| child.usage.past_files > 0).map(|child| child.inode));
+    Ok(below)
 }

@@ -149,7 +149,7 @@ impl<'a> Round<'a> {
             let upkeep = &self.context.upkeep;
             let longest = *self.longest.get_or_try_init(|| upkeep.longest_kept(self.now)).await?;
             places.longest = Some(longest);
-            let found = if longest.has_versioning {
+            let found = if longest.has_versioning || self.context.map.get().has_quotas {
                 Claims::for_writer(upkeep).link_places(directory).await?
             } else {
                 None

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use eggs_client::internal::Internal;
 use eggs_client::upkeep::DirectoryEntry;
 use eggs_client::{ClientError, Entry, ListOptions, Listing, Metadata};
 use eggs_janitor_core::expiry::{Verdict, judge};
@@ -108,17 +109,24 @@ impl Round<'_> {
         agenda: &mut Agenda,
     ) -> Result<Vec<(pb::Entry, InodeId)>, ClientError> {
         let context = self.context;
-        let stats = Vec::from_iter(due.iter().map(|&(_, inode)| context.upkeep.attributes_of(inode)));
-        let files: Vec<_> = stream::iter(stats).buffered(STATS_AT_ONCE).try_collect().await?;
+        let stats = Vec::from_iter(due.iter().map(|&(_, inode)| self.is_used(inode)));
+        let used: Vec<_> = stream::iter(stats).buffered(STATS_AT_ONCE).try_collect().await?;
         let now = context.now();
         let mut closed = Vec::new();
-        for ((entry, expected), file) in due.into_iter().zip(files) {
-            match file.is_some_and(|file| file.in_use_until > now.0) {
+        for ((entry, expected), is_used) in due.into_iter().zip(used) {
+            match is_used {
                 true => agenda.note(now, &entry.name),
                 false => closed.push((entry, expected)),
             }
         }
         Ok(closed)
+    }
+
+    /// Whether a program has the file open, or has a lock on it.
+    async fn is_used(&self, inode: InodeId) -> Result<bool, ClientError> {
+        let context = self.context;
+        let Some(file) = context.upkeep.attributes_of(inode).await? else { return Ok(false) };
+        Ok(file.in_use_until > context.now().0 || Internal(&context.client).has_lock(&file).await?)
     }
 
     /// Reads the policy before the way. So a directory that moves in between counts as just placed.

@@ -147,6 +147,9 @@ pub struct Attributes {
     /// `areas`, and that an inode without a living name is purged.
     #[prost(fixed64, tag = "320")]
     pub home: u64,
+    /// As `in_use_until`, of the clients that are changing the file.
+    #[prost(fixed64, tag = "622")]
+    pub written_until: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Linked {
@@ -679,7 +682,7 @@ pub struct Versioning {
 /// From level 5 on: how the inode of an entry came to its key, and how it left (ADR 0080).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyState {
-    /// Not 0: it was moved or undeleted to this key then.
+    /// Not 0: it was moved or undeleted to this key then, or was published in an anchor.
     #[prost(fixed64, tag = "1")]
     pub arrived_at: u64,
     /// Of a dead entry: its inode lives on elsewhere, and its versions stay here.
@@ -691,6 +694,9 @@ pub struct KeyState {
     /// Not 0: its file is a copy of the version that began then, which could not come back itself.
     #[prost(fixed64, tag = "4")]
     pub stands_for: u64,
+    /// It has arrived by an exchange.
+    #[prost(bool, tag = "5")]
+    pub was_exchanged: bool,
 }
 /// A part of the life of an entry. An empty one is the implied delete marker at that instant.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3515,6 +3521,9 @@ pub struct SetRetention {
     /// From level 4 on. `now` applies to it, too.
     #[prost(enumeration = "VersioningChange", tag = "520")]
     pub versioning: i32,
+    /// Level 5: the directory puts these instants before those of its own versioning, so that versions of its predecessor keep their ids.
+    #[prost(fixed64, repeated, tag = "622")]
+    pub versioning_changes: ::prost::alloc::vec::Vec<u64>,
 }
 /// A reader holds these files: they are not collected for the next hour, though they may have no name any more. At most
 /// `BATCH_OPS_MAX` in one request.
@@ -3528,6 +3537,9 @@ pub struct HoldFiles {
     /// That client has closed them.
     #[prost(bool, tag = "3")]
     pub release: bool,
+    /// Level 5: the holder is changing them.
+    #[prost(bool, tag = "622")]
+    pub is_written: bool,
 }
 /// Housekeeping: eden files past their deadline lose their writer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7811,6 +7823,9 @@ pub struct AllowLock {
     /// 0: it is a legal hold, which has no date.
     #[prost(fixed64, tag = "2")]
     pub until: u64,
+    /// Level 5. If it is set, no directory is meant.
+    #[prost(enumeration = "LockSearch", tag = "622")]
+    pub search: i32,
 }
 /// A shard or the coordinator asks whether a directory may leave its path, where the policy `object-lock` may keep it. Answers
 /// registered, or Malformed with the reason. Needs the cluster secret.
@@ -7825,6 +7840,7 @@ pub struct AllowMove {
     /// Of an undelete.
     #[prost(fixed64, tag = "4")]
     pub died_at: u64,
+    /// 0: it is removed or replaced.
     #[prost(fixed64, tag = "5")]
     pub new_directory: u64,
     #[prost(bytes = "bytes", tag = "6")]
@@ -9032,6 +9048,36 @@ impl JanitorTaskKind {
             "JANITOR_TASK_SPREAD" => Some(Self::JanitorTaskSpread),
             "JANITOR_TASK_COLLECT" => Some(Self::JanitorTaskCollect),
             "JANITOR_TASK_TIER" => Some(Self::JanitorTaskTier),
+            _ => None,
+        }
+    }
+}
+/// After locks were broken, a client searches all files for the latest date. That replaces the registry's, unless a later one was asked for meanwhile.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LockSearch {
+    Unspecified = 0,
+    Begins = 1,
+    Ends = 2,
+}
+impl LockSearch {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "LOCK_SEARCH_UNSPECIFIED",
+            Self::Begins => "LOCK_SEARCH_BEGINS",
+            Self::Ends => "LOCK_SEARCH_ENDS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOCK_SEARCH_UNSPECIFIED" => Some(Self::Unspecified),
+            "LOCK_SEARCH_BEGINS" => Some(Self::Begins),
+            "LOCK_SEARCH_ENDS" => Some(Self::Ends),
             _ => None,
         }
     }
@@ -11312,7 +11358,7 @@ pub struct RegistryCommand {
     pub date: u64,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520, 600, 610, 611, 612"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520, 622, 600, 610, 611, 612"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -11411,6 +11457,9 @@ pub mod registry_command {
         /// Raises RegistryMetaRow.objects_locked_until to this instant.
         #[prost(fixed64, tag = "520")]
         RaiseObjectsLockedUntil(u64),
+        /// Level 5.
+        #[prost(message, tag = "622")]
+        SearchLocks(super::AllowLock),
         /// Level 5.
         #[prost(message, tag = "600")]
         SetLosses(super::SetLosses),
@@ -12240,6 +12289,9 @@ pub struct RegistryMetaRow {
     /// When the cluster last learned that it has lost changes, by `recover` or from a newer backup.
     #[prost(fixed64, tag = "613")]
     pub went_back_at: u64,
+    /// Level 5. Not 0 during a LockSearch: the latest date that was asked for since it began.
+    #[prost(fixed64, tag = "622")]
+    pub locked_during_search: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedUser {
@@ -12366,6 +12418,8 @@ pub struct FileUse {
     pub holder: u64,
     #[prost(fixed64, tag = "2")]
     pub until: u64,
+    #[prost(bool, tag = "622")]
+    pub is_written: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerBatch {

@@ -155,7 +155,14 @@ impl Context<'_, '_> {
         if old.transaction != 0 {
             self.index_unlock(directory)?;
         }
-        let row = pb::EdgeRow { target: target.0, created_at: at.0, came_from: other, ..Default::default() };
+        let key_state = Some(pb::KeyState { was_exchanged: true, ..Default::default() });
+        let row = pb::EdgeRow {
+            target: target.0,
+            created_at: at.0,
+            came_from: other,
+            key_state,
+            ..Default::default()
+        };
         self.give(directory, name, row)
     }
 

@@ -1,4 +1,4 @@
-//! What entries record so that versions stay at their keys (SH-32, ADR 0080). Below level 5 they record nothing.
+//! What entries record so that versions stay at their keys (SH-33, ADR 0080). Below level 5 they record nothing.
 
 use eggs_machine::{Table as _, TableError};
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
@@ -21,10 +21,13 @@ impl Context<'_, '_> {
 
     /// The state of a new living edge.
     pub fn key_state_at_birth(&self, directory: InodeId, row: &pb::EdgeRow) -> Option<pb::KeyState> {
-        match row.came_from.is_some() && self.has_key_state(directory, row.target) {
-            true => Some(pb::KeyState { arrived_at: row.created_at, ..Default::default() }),
-            false => row.key_state,
-        }
+        let has_arrived = match directory.is_anchor() {
+            true => self.meta().level >= LEVEL_DRIVES,
+            false => row.came_from.is_some() && self.has_key_state(directory, row.target),
+        };
+        let state = row.key_state.unwrap_or_default();
+        let arrived_at = if has_arrived { row.created_at } else { 0 };
+        pb::KeyState { arrived_at, was_exchanged: state.was_exchanged && has_arrived, ..state }.if_set()
     }
 
     /// Completes the row of a dead edge. If its inode lives on elsewhere, the version stays.

@@ -111,6 +111,14 @@ fn take_key_states(op: &mut Op) -> Addition {
         Op::PutSmall(pb::PutSmall { new_version, .. }) | Op::LinkEden(pb::LinkEden { new_version, .. }) => {
             new_version.take().map(|_| "publishing a version with its state")
         }
+        Op::SetRetention(op) => {
+            op.versioning_changes.clear();
+            None
+        }
+        Op::HoldFiles(op) => {
+            op.is_written = false;
+            None
+        }
         Op::DropVersion(op) => op.part.take().map(|_| "deleting one version of a hard link"),
         _ => None,
     })

@@ -76,6 +76,7 @@
 //!   in its directory. Only a purge with the cluster secret breaks a lock, and the date of one that holds only rises.
 //! - **SH-32** A fitted span is placed with one block on a drive, and so that it survives a failure domain if three take blocks. Its parity
 //!   is below the cluster's goal only if too few drives take blocks, whatever room they have. Only a fitted span is refitted.
+//! - **SH-33** From level 5 on, an entry whose inode goes to another key, or is undeleted, says so and keeps its state as a version.
 //!
 //! Of totals (`tally`, [`totals`]):
 //!

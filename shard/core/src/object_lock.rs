@@ -15,6 +15,7 @@ use eggs_proto::access::Role;
 use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::properties::{NOTED, RECORD, USER};
+use eggs_proto::retention::Lifetime;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{Context, Stop, read_meta};
@@ -81,7 +82,7 @@ pub fn questions(write: &pb::Write) -> Vec<pb::AllowLock> {
         let latest = dates.entry(directory).or_default();
         *latest = until.div_ceil(ROUNDING_NS).saturating_mul(ROUNDING_NS).max(*latest);
     }
-    dates.into_iter().map(|(directory, until)| pb::AllowLock { directory, until }).collect()
+    dates.into_iter().map(|(directory, until)| pb::AllowLock { directory, until, search: 0 }).collect()
 }
 
 /// Whether the registry may be asked for a user with grants. Its answer locks the cluster, even if the operation is refused later.
@@ -117,12 +118,17 @@ pub fn renames(op: &pb::WriteOp) -> Vec<pb::AllowMove> {
         new_name: new_name.clone(),
         ..Default::default()
     };
+    let ends =
+        |directory, name: &Bytes| pb::AllowMove { directory, name: name.clone(), ..Default::default() };
     match &op.op {
         Some(Op::Rename(op)) => vec![leaves(op.directory, &op.old_name, &op.new_name)],
         Some(Op::Exchange(op)) => vec![
             leaves(op.directory, &op.name, &op.other_name),
             leaves(op.directory, &op.other_name, &op.name),
+            ends(op.directory, &op.name),
+            ends(op.directory, &op.other_name),
         ],
+        Some(Op::LocalRmdir(op)) => vec![ends(op.parent, &op.name)],
         _ => Vec::new(),
     }
 }
@@ -139,6 +145,12 @@ pub fn of_directories(
         let entry: Option<pb::EdgeRow> =
             schema::get(view, &schema::living_key(InodeId(rename.directory), &rename.name))?;
         rename.target = entry.map_or(0, |entry| entry.target);
+        if rename.new_directory == 0 {
+            let row: Option<pb::DirectoryRow> =
+                schema::get(view, &schema::directory_key(InodeId(rename.target)))?;
+            let has_policy = row.and_then(|row| Lifetime::ObjectLock.in_policies(&row.policies?)).is_some();
+            rename.target = if has_policy { rename.target } else { 0 };
+        }
     }
     renames.retain(|rename| InodeId(rename.target).is_directory());
     Ok(renames)
@@ -236,7 +248,7 @@ mod tests {
 
     #[test]
     fn an_answer_covers_earlier_dates_of_its_directory_for_a_short_time() {
-        let question = |directory, until| pb::AllowLock { directory, until };
+        let question = |directory, until| pb::AllowLock { directory, until, search: 0 };
         let mut allowed = Allowed::default();
         allowed.add(question(1, 100), Time(7));
         assert!(allowed.covers(question(1, 100), Time(8)));

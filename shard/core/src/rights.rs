@@ -107,6 +107,8 @@ impl Context<'_, '_> {
                 rights.check(view, &[op.directory])?;
                 crate::limited_purge::check(view, rights, op)
             }
+            // The past of `versions` says which entries are versions, so changing it could end them.
+            Op::SetRetention(op) if !op.versioning_changes.is_empty() => Err(rights.refusal().into()),
             Op::SetRetention(op) => {
                 rights.check(view, &[op.directory])?;
                 self.check_snapshot_policy(rights, op)

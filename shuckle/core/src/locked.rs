@@ -67,7 +67,16 @@ pub fn lock_text(all: &pb::ListPinsReply) -> Option<String> {
 pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, Stop> {
     // A legal hold has no date, but the map must show that there are locks.
     let until = op.until.max(1);
-    if until <= meta_with_locks(view)?.objects_locked_until {
+    if op.search != 0 {
+        crate::level::reached(
+            view,
+            eggs_proto::limits::LEVEL_DRIVES,
+            "ending the guards of broken locks is",
+        )?;
+        return Ok(crate::health::log(Command::SearchLocks(pb::AllowLock { until, ..*op })));
+    }
+    let meta = meta_with_locks(view)?;
+    if until <= meta.objects_locked_until && !(1..until).contains(&meta.locked_during_search) {
         return Ok(Step::Answer(Reply::Registered(pb::Registered::default())));
     }
     Ok(Step::Log(pb::RegistryCommand {
@@ -79,6 +88,21 @@ pub(crate) fn allow(view: &dyn Table, op: &pb::AllowLock) -> Result<Step, Stop> 
 pub(crate) fn raise_for_objects(tx: &mut Tx<'_>, until: u64) -> Result<Reply, Stop> {
     let mut meta = meta_with_locks(&*tx)?;
     meta.objects_locked_until = meta.objects_locked_until.max(until);
+    if meta.locked_during_search != 0 {
+        meta.locked_during_search = meta.locked_during_search.max(until);
+    }
+    tx.put(schema::META, meta.encode_to_vec())?;
+    Ok(Reply::Registered(pb::Registered::default()))
+}
+
+pub(crate) fn note_search(tx: &mut Tx<'_>, op: pb::AllowLock) -> Result<Reply, Stop> {
+    let mut meta = meta_with_locks(&*tx)?;
+    match (op.search(), std::mem::take(&mut meta.locked_during_search)) {
+        // Another search has ended first.
+        (pb::LockSearch::Ends, 0) => {}
+        (pb::LockSearch::Ends, asked) => meta.objects_locked_until = asked.max(op.until),
+        (_, asked) => meta.locked_during_search = asked.max(1),
+    }
     tx.put(schema::META, meta.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered::default()))
 }
@@ -243,8 +267,9 @@ mod tests {
             "files have object locks until 2023-11-15 00:13 UTC"
         );
         assert_eq!(lock_at(&table, NOW + 2 * HOUR), None);
-        let is_logged =
-            |until| matches!(allow(&table, &pb::AllowLock { directory: 1, until }), Ok(Step::Log(_)));
+        let is_logged = |until| {
+            matches!(allow(&table, &pb::AllowLock { directory: 1, until, search: 0 }), Ok(Step::Log(_)))
+        };
         assert_eq!([0, NOW + 2 * HOUR, NOW + 3 * HOUR].map(is_logged), [false, false, true]);
 
         let mut older = cluster_at(LEVEL_NEEDS - 1);

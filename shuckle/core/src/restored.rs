@@ -162,6 +162,7 @@ fn carried_over(kind: RowKind, value: &Bytes, cut: Time) -> Result<Option<Bytes>
         | RowKind::ShareLink
         | RowKind::Audit
         | RowKind::AuditOfGrants
+        | RowKind::AuditOfLinks
         | RowKind::BlockService
         | RowKind::Job
         | RowKind::Handover => value.clone(),

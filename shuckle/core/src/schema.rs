@@ -65,6 +65,7 @@ row_kinds! {
     Backups: BACKUPS = b'C',
     AuditOfGrants: AUDIT_OF_GRANTS = b'D',
     Export: EXPORTS = b'E',
+    AuditOfLinks: AUDIT_OF_LINKS = b'F',
     Group: GROUPS = b'G',
     Sample: SAMPLES = b'H',
     Invitation: INVITATIONS = b'I',

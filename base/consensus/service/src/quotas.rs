@@ -1,13 +1,17 @@
 //! How shards and the coordinator talk to the keeper of quotas, and what they remember of its answers (ADR 0076).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use eggs_consensus::Handle;
 use eggs_daemon::registry::Registry;
+use eggs_proto::lineage::Lineage;
 use eggs_proto::{InodeId, Time, pb};
+use futures_util::future::{FutureExt as _, select_ok, try_join_all};
 use parking_lot::Mutex;
+
+use crate::ShardClient;
 
 /// The quotas above a directory are read again after this time. The registry may answer with what is half as old.
 const PLACE_LIFETIME: Duration = Duration::from_secs(2);
@@ -32,6 +36,7 @@ pub type WriteIds = (u64, u64);
 #[derive(Debug, Clone)]
 pub struct Quotas {
     clock: Handle,
+    shards: Arc<OnceLock<ShardClient>>,
     places: Arc<Mutex<BTreeMap<InodeId, Place>>>,
     /// When the writes that were answered as busy came first. A count that is slower than their tries can still refuse them.
     waiting: Arc<Mutex<BTreeMap<WriteIds, Time>>>,
@@ -39,7 +44,12 @@ pub struct Quotas {
 
 impl Quotas {
     pub fn new(clock: Handle) -> Quotas {
-        Quotas { clock, places: Arc::default(), waiting: Arc::default() }
+        Quotas { clock, shards: Arc::default(), places: Arc::default(), waiting: Arc::default() }
+    }
+
+    /// These are asked while the registry is away.
+    pub fn set_shards(&self, shards: ShardClient) {
+        let _ = self.shards.set(shards);
     }
 
     pub fn now(&self) -> Time {
@@ -53,7 +63,7 @@ impl Quotas {
         (place.since >= since && now.since(place.since) < PLACE_LIFETIME).then(|| place.quotas.clone())
     }
 
-    /// Makes [`Quotas::above`] answer for these directories. While the registry is away, it repeats what it has answered before.
+    /// Makes [`Quotas::above`] answer for these directories. If there is no answer in time, it repeats the former one.
     ///
     /// # Errors
     /// Why nothing is known of one of them, for people.
@@ -88,9 +98,13 @@ impl Quotas {
         let half = (PLACE_LIFETIME / 2).as_nanos() as u64;
         let since = since.max(Time(self.clock.now().0.saturating_sub(half)));
         let ids = directories.iter().map(|directory| directory.0).collect();
-        let answer = self
-            .ask(&registry, pb::TakeCredit { since: since.0, directories: ids, ..Default::default() })
-            .await?;
+        let op = pb::TakeCredit { since: since.0, directories: ids, ..Default::default() };
+        let by_registry = async { Ok(self.ask(&registry, op).await?.above) };
+        let by_shards = async {
+            tokio::time::sleep(REFRESH_MAX).await;
+            try_join_all(Vec::from_iter(directories.iter().map(|&directory| self.climb(directory)))).await
+        };
+        let above = select_ok([by_registry.boxed(), by_shards.boxed()]).await?.0;
         // Otherwise a slow answer would be too old when it comes.
         let since = since.max(Time(self.clock.now().0.saturating_sub(half)));
         let mut places = self.places.lock();
@@ -99,9 +113,28 @@ impl Quotas {
             let median = *ages.select_nth_unstable(REMEMBERED_MAX / 2).1;
             places.retain(|_, place| place.since > median);
         }
-        let found = answer.above.into_iter().map(|above| Place { quotas: above.quotas, since });
+        let found = above.into_iter().map(|above| Place { quotas: above.quotas, since });
         places.extend(directories.into_iter().zip(found));
         Ok(())
+    }
+
+    /// Reads the quotas as the registry does, so that a directory without any does not need it.
+    async fn climb(&self, directory: InodeId) -> Result<pb::QuotasAbove, String> {
+        let shards = self.shards.get().ok_or("the cluster map is not known yet")?;
+        let mut lineage = Lineage::of(directory);
+        while let Some(here) = lineage.missing() {
+            let stat = pb::shard_request::Op::Stat(pb::Stat { inode: here.0, at: 0 });
+            let found = match shards.call(here.shard(), stat, PLACE_LIFETIME).await? {
+                Ok(pb::shard_reply::Result::Stat(stat)) => stat.attributes.unwrap_or_default(),
+                _ => return Err(format!("the quota of directory {here} cannot be read")),
+            };
+            lineage.add_with(&found.policies.unwrap_or_default(), InodeId(found.parent.unwrap_or_default()));
+        }
+        let quotas = eggs_proto::totals::quotas(&lineage.policies).to_vec();
+        lineage
+            .reaches_root()
+            .then_some(pb::QuotasAbove { quotas })
+            .ok_or_else(|| "a directory is being moved".to_owned())
     }
 
     /// # Errors

@@ -257,8 +257,14 @@ impl Known {
         let Some(directory) = self.directories.get(&inode).filter(|it| it.listed != Listed::Nothing) else {
             if let Some(attributes) = self.attributes(inode) {
                 // The janitor and readers change these without a recall.
-                let pb::Attributes { held_until, in_use_until, own_size, .. } = *found;
-                *found = pb::Attributes { held_until, in_use_until, own_size, ..attributes.clone() };
+                let pb::Attributes { held_until, in_use_until, written_until, own_size, .. } = *found;
+                *found = pb::Attributes {
+                    held_until,
+                    in_use_until,
+                    written_until,
+                    own_size,
+                    ..attributes.clone()
+                };
             }
             return;
         };

@@ -33,6 +33,8 @@ pub struct OpenFiles {
 #[derive(Debug)]
 struct OpenFile {
     users: usize,
+    /// Those of them that change the file.
+    writers: usize,
     report_at: Duration,
     is_reported: bool,
     is_withdrawn: bool,
@@ -44,8 +46,13 @@ impl OpenFiles {
     }
 
     pub fn open(&mut self, file: InodeId, now: Duration) {
-        let new =
-            OpenFile { users: 0, report_at: now + REPORT_AFTER, is_reported: false, is_withdrawn: false };
+        let new = OpenFile {
+            users: 0,
+            writers: 0,
+            report_at: now + REPORT_AFTER,
+            is_reported: false,
+            is_withdrawn: false,
+        };
         let open = self.files.entry(file).or_insert(new);
         open.users += 1;
         self.schedule.insert((open.report_at, file));
@@ -65,6 +72,22 @@ impl OpenFiles {
         self.schedule.remove(&(open.report_at, file));
         self.files.remove(&file);
         false
+    }
+
+    /// One of the users of a file begins or ends to change it. Returns whether that makes a report due.
+    pub fn count_writer(&mut self, file: InodeId, change: isize) -> bool {
+        let Some(open) = self.files.get_mut(&file) else { return false };
+        let was_written = open.writers > 0;
+        open.writers = open.writers.saturating_add_signed(change);
+        let is_due = open.is_reported && was_written != (open.writers > 0);
+        if is_due {
+            self.hurry(file);
+        }
+        is_due
+    }
+
+    pub fn is_written(&self, file: InodeId) -> bool {
+        self.files.get(&file).is_some_and(|open| open.writers > 0)
     }
 
     /// Makes the next report of a file due at once, if it is open.

@@ -51,7 +51,7 @@ impl Noncurrent {
     /// Until when a dead entry is kept as a version. Unset if it is not one.
     pub fn keeps_until(&self, entry: &Entry) -> Time {
         let keeps = |keeper: &&Keeper| {
-            entry.created_at < keeper.time.left.0
+            entry.life().since < keeper.time.left.0
                 && !entry.is_dropped_until(keeper.time.left)
                 && keeper.versioning.has_kept(entry)
         };

@@ -84,7 +84,10 @@ fn only_versions_and_locked_entries_outlast_keep() {
     ] {
         assert_eq!(verdict(&places, directory, &entry, 99), expected, "{entry:?}");
     }
-    assert_eq!(Longest::of(&[versioned(root())], hour(99)), Longest::of(&[root()], hour(99)));
+    assert_eq!(
+        Longest::of(&[versioned(root())], hour(99)),
+        Longest { has_versioning: true, ..Longest::of(&[root()], hour(99)) }
+    );
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::fmt;
 
 use eggs_proto::Time;
 
-use super::{KeyVersion, VersionId, number};
+use super::stack::TICK_NS;
+use super::{KeyVersion, Kind, VersionId, number};
 
 /// Says which versions were listed, and which entries need not be read again. The default is the top of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +65,12 @@ impl Bookmark {
     }
 
     pub(super) fn has_listed(&self, version: &KeyVersion) -> bool {
-        version.since().0 >= self.before || number(&version.entry).0 == self.top
+        let since = version.since().0;
+        // The reader has not seen the version above this gap. `Bookmark::at` is a nanosecond after its marker.
+        let is_short_gap = version.kind == Kind::ImpliedMarker
+            && since / TICK_NS == self.before / TICK_NS
+            && since.saturating_add(1) != self.before;
+        is_short_gap || since >= self.before || number(&version.entry).0 == self.top
     }
 
     pub(super) fn has_read(&self, died_at: u64) -> bool {

@@ -146,7 +146,7 @@ impl Reader {
     /// Where another reader can go on after the steps so far.
     pub fn bookmark(&self) -> Bookmark {
         let ready = self.stack.ready.iter().filter_map(|step| match step {
-            Step::Version(version) => Some(&version.entry),
+            Step::Version(version) | Step::Passed(version) => Some(&version.entry),
             _ => None,
         });
         let link = self.anchor.iter().flat_map(|anchor| &anchor.link).map(|(_, link)| link);
@@ -234,7 +234,11 @@ impl Reader {
         let Some(versioning) = self.place.versioned.as_ref().map(|versioned| &versioned.versioning) else {
             return;
         };
-        if !versioning.is_on() || versioning.changes.last() > Some(&entry.version_since().0) {
+        // A version in a removed directory may have stand-ins above it.
+        if self.stays.len() > 1
+            || !versioning.is_on()
+            || versioning.changes.last() > Some(&entry.version_since().0)
+        {
             return;
         }
         for source in &mut self.sources {

@@ -120,8 +120,14 @@ impl Source {
                 Some((_, link)) => behind_link(link, entry),
                 None => self.stay.clip(entry),
             };
+            let is_last = self.link.is_some()
+                && shown.as_ref().is_some_and(|entry| entry.version_since().0 == self.stay.time.since);
             self.entries
                 .extend(shown.filter(|entry| is_version(Some(versioned), entry, now) || entry.is_dropped()));
+            if is_last {
+                self.before = None;
+                break;
+            }
         }
     }
 }

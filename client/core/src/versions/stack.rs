@@ -7,7 +7,7 @@ use eggs_proto::{Time, pb};
 use super::{KeyVersion, Kind, Step, VersionId, number};
 
 /// Lists have times in milliseconds, and clients sort by them. So a shorter gap must show no marker.
-const TICK_NS: u64 = 1_000_000;
+pub(super) const TICK_NS: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Stack {

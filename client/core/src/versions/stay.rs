@@ -57,7 +57,8 @@ impl Stay {
 /// The part of a hard link during which it led to `content`, an entry of its anchor.
 pub(super) fn behind_link(link: &pb::Entry, content: pb::Entry) -> Option<pb::Entry> {
     let shown = link.part.unwrap_or(link.life());
-    let part = shown.within(content.life());
+    // Below level 5, all contents were one version.
+    let part = shown.within(Interval { since: content.at_key().arrived_at, ..content.life() });
     let mut state = link.at_key();
     state.left_gap &= part.until == shown.until;
     // The link leads to other contents now, so it cannot bring these back.

@@ -23,6 +23,8 @@ use rustix::process::{Pid, test_kill_process};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
+use crate::backend::revoked::Reader;
+
 const PROC: &str = "/proc";
 /// A close waits for /proc this long at most. That takes microseconds, but a busy host may need much longer to run a thread.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -102,6 +104,15 @@ impl Closers {
         self.is_proc_ours
             && process_state(&Path::new(PROC).join(thread.to_string()))
                 .is_ok_and(|state| state == ProcessState::Living)
+    }
+
+    /// The user of a thread that waits for an answer, unless that is root with its capabilities.
+    pub fn reader(&self, thread: u32) -> Option<Reader> {
+        let status = fs::read(format!("{PROC}/{thread}/status")).ok().filter(|_| self.is_proc_ours)?;
+        let status = String::from_utf8_lossy(&status);
+        let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
+        let Groups::Only(groups) = groups(&status)? else { return None };
+        Some(Reader { uid: ids.split_whitespace().last()?.parse().ok()?, groups })
     }
 
     /// The groups of a thread that waits for an answer. Its request names one of them at most.

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use eggs_client::internal::Internal;
 use eggs_client::{Client, ClientError, Death, FileReader, InUse, Parked};
 use eggs_mount_core::Errno;
 use eggs_mount_core::attributes::UNPUBLISHED;
@@ -46,7 +47,7 @@ impl StoredVersion {
     /// `reader`: of that version, if there is one already.
     pub fn new(client: &Client, inode: InodeId, reader: Option<FileReader>) -> StoredVersion {
         let reader = OnceCell::new_with(reader.filter(|reader| reader.inode() == inode));
-        let in_use = (inode != UNPUBLISHED).then(|| client.use_file(inode));
+        let in_use = (inode != UNPUBLISHED).then(|| Internal(client).use_for_writing(inode));
         StoredVersion {
             client: client.clone(),
             inode,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::refusal::{Result, refuse};
 
 /// The directory of unfinished multipart uploads. No key has this name, and lists leave it out.
-pub const UPLOADS: &str = ".eggs-uploads";
+pub const UPLOADS: &str = eggs_proto::names::UPLOADS;
 /// Ends the name of the object `a` if there is a directory `a`. No text has these bytes, and the name sorts
 /// right after `a`.
 const BESIDE: &[u8] = b"\x01\xff";

@@ -16,7 +16,7 @@ use crate::record::{self, Xattrs};
 use crate::refusal::{Result, refuse};
 
 /// The attribute of a bucket that has its [`Configuration`] as JSON.
-pub const NOTE: &str = "eggs.s3.lifecycle";
+pub const NOTE: &str = eggs_proto::names::LIFECYCLE;
 /// The policies that rules set on the directories of their prefixes.
 pub const WORDS: [Lifetime; 2] = [Lifetime::Expire, Lifetime::Noncurrent];
 /// The attributes of a bucket have 64 KiB, also for its tags and CORS rules.

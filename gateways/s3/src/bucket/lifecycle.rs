@@ -7,6 +7,7 @@ use bytes::Bytes;
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{AttributeChanges, InodeId, Lifetime, LifetimeChange, Refusal};
 use eggs_proto::limits::FORMER_KEPT_MAX;
+use eggs_proto::names::ABOVE_RULE;
 use eggs_proto::pb;
 use eggs_s3_core::key::{self, UPLOADS};
 use eggs_s3_core::lifecycle::{Configuration, NOTE, Policies};
@@ -34,12 +35,18 @@ struct Progress {
     paths: Vec<Vec<Bytes>>,
 }
 
+pub struct FirstDirectories {
+    prefixes: BTreeMap<InodeId, String>,
+    /// The `.eggs-uploads` of the areas further down.
+    pub uploads: Vec<InodeId>,
+}
+
 impl Bucket {
     /// The rules that were put last, and the policies as they are now.
     pub async fn lifecycle(&self) -> S3Result<(Configuration, Policies)> {
         let top = self.reach(&[], false).await?;
         let noted = Configuration::noted(&top.metadata.map(|top| top.xattrs).unwrap_or_default());
-        let mut prefixes = self.first_directories(top.inode).await?;
+        let mut prefixes = self.first_directories(top.inode, "").await?.prefixes;
         for (prefix, _) in noted.policies().words.into_keys() {
             let Ok((names, "")) = key::split(&prefix) else { continue };
             let found = self.directory(&names).await?;
@@ -60,7 +67,9 @@ impl Bucket {
     }
 
     /// The directories nearest to the top, with their prefixes. Only daemons can ask a shard for all that have policies.
-    async fn first_directories(&self, top: InodeId) -> S3Result<BTreeMap<InodeId, String>> {
+    /// Below the top, it enters only the names that `begin` so.
+    pub async fn first_directories(&self, top: InodeId, begin: &str) -> S3Result<FirstDirectories> {
+        let mut uploads = Vec::new();
         let upkeep = Upkeep::new(&self.caller.client);
         let mut prefixes = BTreeMap::from([(top, String::new())]);
         let mut waiting = VecDeque::from([(top, InodeId::NULL)]);
@@ -74,14 +83,19 @@ impl Bucket {
             for ((parent, _), (entries, next)) in asked.into_iter().zip(answers) {
                 let above = prefixes.get(&parent).cloned().unwrap_or_default();
                 for entry in entries {
-                    let Some(name) = key::of_name(&entry.name, false) else { continue };
+                    uploads.extend((entry.name == UPLOADS && parent != top).then_some(entry.directory));
+                    let Some(name) = key::of_name(&entry.name, false)
+                        .filter(|name| parent != top || name.starts_with(begin))
+                    else {
+                        continue;
+                    };
                     prefixes.insert(entry.directory, format!("{above}{name}/"));
                     waiting.push_back((entry.directory, InodeId::NULL));
                 }
                 waiting.extend(next.map(|after| (parent, after)));
             }
         }
-        Ok(prefixes)
+        Ok(FirstDirectories { prefixes, uploads })
     }
 
     /// Makes the policies do what these rules say. After a failure, it sets back what it has changed.
@@ -117,6 +131,7 @@ impl Bucket {
                 |&(word, _): &(Lifetime, _)| (word, actual.words.get(&(prefix.clone(), word)).copied());
             progress.changed.push((directory, words.iter().map(former).collect()));
             self.set_words(directory, &words).await?;
+            self.mark_above(&names).await?;
         }
         let top = self.reach(&[], false).await?;
         if wanted.uploads_ns != actual.uploads_ns {
@@ -132,6 +147,19 @@ impl Bucket {
             Err(error) if error.refusal() == Some(Refusal::NoAttribute) => Ok(()),
             noted => noted.map(drop).s3(),
         }
+    }
+
+    /// Lets a rename of the directories above a prefix look for its rule.
+    async fn mark_above(&self, names: &[Bytes]) -> S3Result<()> {
+        for depth in 1..names.len() {
+            let Some(above) = self.directory(&names[..depth]).await? else { break };
+            let changes = AttributeChanges {
+                set_xattrs: vec![(ABOVE_RULE.into(), Bytes::new())],
+                ..AttributeChanges::default()
+            };
+            self.caller.client.set_attributes_inode(above.inode, changes).await.s3()?;
+        }
+        Ok(())
     }
 
     /// What keeps less waits a day, as always.

@@ -3,6 +3,9 @@
 use bytes::Bytes;
 use eggs_client::key_versions::VersionId;
 use eggs_client::{Directory, FileWriter, InodeId, Metadata, Published, Replace};
+use eggs_proto::InodeType;
+use eggs_proto::acl::{self, Creation};
+use eggs_proto::properties::Permissions;
 use eggs_s3_core::conditions::Conditions;
 use eggs_s3_core::key::Key;
 use s3s::{S3Result, s3_error};
@@ -23,6 +26,23 @@ pub struct Place {
     expected: InodeId,
     /// The file that is replaced, or else the directory. `None`: a file is in the way, and the directory must be looked up.
     inherits_from: Option<Metadata>,
+    /// The file that is copied, if not everybody may read it.
+    private_source: Option<Box<Permissions>>,
+}
+
+impl Place {
+    pub fn protect_as(&mut self, source: &Metadata) {
+        self.private_source = (source.mode & 0o004 == 0).then(|| Box::new(source.permissions()));
+    }
+
+    /// Whether a new key would have readers that the source lacks. It has none if it inherits the same group and ACL, and no wider mode.
+    fn would_widen(&self, uid: u32, gid: u32, umask: u32) -> bool {
+        let Some(source) = &self.private_source else { return false };
+        let Some(above) = &self.inherits_from else { return true };
+        let new = above.permissions().of_new(uid, Creation::asked(InodeType::File, None, umask, gid));
+        let acl = |of: &Permissions| of.xattrs.iter().find(|(name, _)| name == acl::ACCESS).cloned();
+        new.mode & !source.mode & 0o044 != 0 || new.gid != source.gid || acl(&new) != acl(source)
+    }
 }
 
 /// A new object, and where it is.
@@ -55,6 +75,7 @@ impl Bucket {
                     replace,
                     expected: object.metadata.inode,
                     inherits_from: Some(object.metadata),
+                    private_source: None,
                 });
             }
             replace = Replace::Refuse;
@@ -76,11 +97,21 @@ impl Bucket {
         if makes && !is_complete {
             directory = self.make_directories(&key.directories, None).await?;
         }
-        Ok(Place { directory, is_complete: is_complete || makes, name, replace, expected, inherits_from })
+        Ok(Place {
+            directory,
+            is_complete: is_complete || makes,
+            name,
+            replace,
+            expected,
+            inherits_from,
+            private_source: None,
+        })
     }
 
     pub async fn writer(&self, place: &Place, size: u64) -> S3Result<FileWriter> {
         let new = self.make_inheriting(&place.directory, &place.name, place.inherits_from.clone());
+        let key = &self.caller.key.key;
+        let new = if place.would_widen(key.uid, key.gid, key.umask) { new.mode(0o600) } else { new };
         let mut writer = new.size_hint(size).writer().await.s3()?;
         writer.may_move();
         Ok(writer)

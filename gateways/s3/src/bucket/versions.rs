@@ -103,6 +103,16 @@ impl Bucket {
         Ok(())
     }
 
+    /// Any writer can change or forge a stand-in, so its key gives the bytes and the metadata of the version itself.
+    async fn show_original(&self, found: &mut Found, opens: bool) -> S3Result<()> {
+        let Some(version) = &found.version else { return Ok(()) };
+        let Some(reader) = if_found(self.caller.client.open_version(version).await)? else { return Ok(()) };
+        found.object =
+            Object::new(modified::of_version(reader.metadata().clone(), found.object.metadata.created_at));
+        found.reader = opens.then_some(reader);
+        Ok(())
+    }
+
     /// The object that a key has, or its version `id`. A marker is refused as a missing object is.
     pub async fn version(
         &self,
@@ -132,9 +142,10 @@ impl Bucket {
         opens: bool,
     ) -> S3Result<Version> {
         let Search { found, is_versioned } = self.search(key, opens).await?;
-        if let Some(mut found) =
-            found.filter(|found| id.is_none_or(|id| id == found.id() && !found.is_stand_in()))
-        {
+        if let Some(mut found) = found.filter(|found| id.is_none_or(|id| id == found.id())) {
+            if found.is_stand_in() {
+                Box::pin(self.show_original(&mut found, opens)).await?;
+            }
             if let (Some(VersionId::Inode(_)), Some(version)) = (id, &found.version) {
                 found.object.metadata = modified::of_version(found.object.metadata, version.since());
             }

@@ -189,7 +189,10 @@ async fn write(
 ) -> S3Result<Written> {
     let size = source.map_or(0, FileReader::size);
     let conditions = call.conditions("");
-    let place = bucket.place(key, &conditions, true).await?;
+    let mut place = bucket.place(key, &conditions, true).await?;
+    if let Some(source) = source {
+        place.protect_as(source.metadata());
+    }
     let mut asked = None;
     let mut reserved = None;
     let written = async {

@@ -249,11 +249,11 @@ pub async fn list_parts(call: &mut Call, input: ListPartsInput) -> S3Result<List
     })
 }
 
-/// The directories of uploads on the way to a prefix that the caller may read.
+/// The directories of uploads on the way to a prefix, and below it, that the caller may read.
 async fn homes(bucket: &Bucket, prefix: &str) -> S3Result<Vec<Directory>> {
-    let directories = key::split(prefix).map(|(directories, _)| directories).unwrap_or_default();
+    let (directories, begin) = key::split(prefix).unwrap_or_default();
     let mut found = Vec::new();
-    let last = bucket.reach(&directories, false).await?.depth;
+    let Reached { depth: last, inode, .. } = bucket.reach(&directories, false).await?;
     for depth in 0..=last {
         let readable = async {
             let Some(uploads) = bucket.directory(&path_of(&directories[..depth])).await? else {
@@ -264,6 +264,12 @@ async fn homes(bucket: &Bucket, prefix: &str) -> S3Result<Vec<Directory>> {
         match readable.await {
             Err(error) if depth < last && *error.code() == S3ErrorCode::AccessDenied => {}
             uploads => found.extend(uploads?),
+        }
+    }
+    let client = &bucket.caller.client;
+    if last == directories.len() && !bucket.is_past() && client.reads_all_of(inode).await.s3()? {
+        for uploads in Box::pin(bucket.first_directories(inode, begin)).await?.uploads {
+            found.push(client.directory_inode(uploads).await.s3()?);
         }
     }
     Ok(found)

@@ -5,7 +5,7 @@
 //! other shards take a transaction, and so do directories below level 3.
 
 use eggs_machine::TableError;
-use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop, local_directory};
@@ -19,6 +19,11 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Collect) -> Answer {
     let order = removal::order(op.removal.as_ref())?;
     if order.pins_read_at == 0 || op.deaths.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with("what is to be collected").into());
+    }
+    if directory.is_anchor() && context.meta().level >= LEVEL_DRIVES && !order.knows_moved_versions {
+        return Err(ShardError::Malformed
+            .with("this janitor would take the versions of hard links: upgrade it")
+            .into());
     }
     let mut left = Vec::new();
     let mut absent = Vec::new();

@@ -20,6 +20,9 @@ const DEATHS_READ: usize = 64;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answer {
     let key = check_request(op)?;
+    if op.part.is_some_and(|part| !part.lasts() && part.until > context.time.0) {
+        return Err(ShardError::Malformed.with("a version of the future").into());
+    }
     let revives = !op.revive_as.is_empty();
     let (directory, mut row) = match revives {
         true => context.directory(op.directory)?,

@@ -37,11 +37,15 @@ fn note_use(uses: &mut Vec<pb::FileUse>, op: &pb::HoldFiles, now: Time) {
     let known = uses.iter().filter(|other| other.holder != 0).count();
     let holder = if known < HOLDERS_MAX { op.holder } else { 0 };
     uses.retain(|other| other.holder != holder);
-    uses.push(pb::FileUse { holder, until: now.saturating_add(IN_USE).0 });
+    uses.push(pb::FileUse { holder, until: now.saturating_add(IN_USE).0, is_written: op.is_written });
 }
 
 pub(crate) fn in_use_until(uses: &[pb::FileUse]) -> u64 {
     uses.iter().map(|used| used.until).max().unwrap_or(0)
+}
+
+pub(crate) fn written_until(uses: &[pb::FileUse]) -> u64 {
+    uses.iter().filter(|used| used.is_written).map(|used| used.until).max().unwrap_or(0)
 }
 
 /// Whether the collector must leave a file.

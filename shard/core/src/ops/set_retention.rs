@@ -51,6 +51,9 @@ fn with_versioning(
         (Some(_), VersioningChange::Unspecified | VersioningChange::On) => VersioningChange::On,
         (Some(_), _) => return Err(LOCK_NEEDS_VERSIONING.to_owned()),
     };
+    if !op.versioning_changes.is_empty() {
+        own.versioning = pb::Versioning::taken_over(own.versioning.take(), &op.versioning_changes, now)?;
+    }
     own.versioning = pb::Versioning::changed(own.versioning.take(), change, now, op.now)?;
     Ok((own != pb::Retention::default()).then_some(own))
 }

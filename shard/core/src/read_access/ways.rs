@@ -73,6 +73,20 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
         Ok(names)
     }
 
+    /// The one name that is asked for, if a directory of the ways has had it. A pass from before a `publish` lacks the one that has it now.
+    fn former_name(&self, shard: ShardId, op: &pb::List) -> Result<Option<Bytes>, Stop> {
+        let Some([name]) = op.only.as_ref().map(|only| &only.names[..]) else { return Ok(None) };
+        let deaths = pb::List {
+            directory: op.directory,
+            only: op.only.clone(),
+            dead: true,
+            newest_first: true,
+            ..Default::default()
+        };
+        let has_had_it = |entry: &pb::Entry| entry.at_key().has_left && self.is_on_way(entry.target);
+        Ok(list(shard, self.view, &deaths)?.entries.iter().any(has_had_it).then(|| name.clone()))
+    }
+
     /// Lists the entries of a foreign directory that lead on, now or at an instant.
     pub(super) fn list_way(&self, shard: ShardId, op: &pb::List) -> Result<pb::ListReply, Stop> {
         let directory = local_directory(shard, op.directory)?;
@@ -81,10 +95,17 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
                 && name.starts_with(&op.prefix)
                 && op.only.as_ref().is_none_or(|only| only.names.contains(name))
         };
-        let names = self.names(directory, op.at != 0)?.into_iter().filter(is_wanted);
+        let former = self.former_name(shard, op)?;
+        let mut names = self.names(directory, op.at != 0)?;
+        names.extend(former.clone());
+        let names = names.into_iter().filter(is_wanted);
         let only = Some(pb::NamesWanted { names: names.take(LISTED_NAMES_MAX).collect() });
         let mut page = list(shard, self.view, &pb::List { only, limit: 0, ahead: None, ..op.clone() })?;
-        super::keep(&mut page.entries, |entry| self.leads_on(op.directory, &entry.name, entry.target))?;
+        super::keep(&mut page.entries, |entry| {
+            let is_published =
+                former.is_some() && InodeId(entry.target).is_directory() && !self.is_foreign(entry.target)?;
+            Ok(is_published || self.leads_on(op.directory, &entry.name, entry.target)?)
+        })?;
         for entry in &mut page.entries {
             entry.came_from = None;
             entry.went_to = None;

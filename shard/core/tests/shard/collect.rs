@@ -183,7 +183,12 @@ fn an_open_file_stays_until_each_holder_has_released_it_or_is_silent() {
             pb::Purge { directory: ROOT, name: "f".into(), died_at, target, owned: true, removal: None };
         for (count, release) in [(holders, false), (released, true)] {
             for holder in 1..=count {
-                shard.ok(Op::HoldFiles(pb::HoldFiles { files: vec![target], holder, release }));
+                shard.ok(Op::HoldFiles(pb::HoldFiles {
+                    files: vec![target],
+                    holder,
+                    release,
+                    is_written: false,
+                }));
             }
         }
         if must_expire {

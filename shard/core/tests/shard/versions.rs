@@ -156,7 +156,7 @@ fn a_version_keeps_its_state_between_the_names_of_its_key() {
     shard.now = until;
     shard.ok(renamed("a", "b"));
     assert_eq!(living(&shard)[0].version, None);
-    assert!(dead(&shard, ROOT).iter().all(|entry| entry.version.is_none()));
+    assert!(dead(&shard, ROOT).iter().all(|entry| entry.version.is_some() == entry.at_key().has_left));
     shard.verify();
 }
 

@@ -45,7 +45,7 @@ fn keep_of(kind: RowKind) -> Option<Keep> {
         RowKind::UserGroup | RowKind::Area | RowKind::AccessKey | RowKind::Audit => Some(whole),
         RowKind::User => Some(user),
         RowKind::ShareLink => Some(whole),
-        RowKind::AuditOfGrants => Some(whole),
+        RowKind::AuditOfGrants | RowKind::AuditOfLinks => Some(whole),
         RowKind::Meta => Some(meta),
         RowKind::Backups => Some(settings),
         RowKind::BlockService => Some(block_service),
@@ -118,7 +118,7 @@ fn kept_kinds(table: &dyn Table) -> Result<Vec<(RowKind, Keep)>, TableError> {
 fn digest(table: &dyn Table, kinds: &[(RowKind, Keep)]) -> Result<Bytes, TableError> {
     let mut hasher = blake3::Hasher::new();
     for &(kind, keep) in kinds {
-        let is_audit = matches!(kind, RowKind::Audit | RowKind::AuditOfGrants);
+        let is_audit = matches!(kind, RowKind::Audit | RowKind::AuditOfGrants | RowKind::AuditOfLinks);
         let mut rows = 0;
         scan(table, kind.tag(), &prefix_end(kind.tag()), |key, value| {
             if let Some(Kept { lasting, .. }) = keep(value)? {

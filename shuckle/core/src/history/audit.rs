@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use eggs_machine::{ByRef, Table, TableError, Tx};
-use eggs_proto::limits::{HISTORY_PAGE_MAX, LEVEL_HISTORY, LEVEL_NEEDS, MOUNT_TEXT_BYTES_MAX};
+use eggs_proto::limits::{HISTORY_PAGE_MAX, LEVEL_DRIVES, LEVEL_HISTORY, LEVEL_NEEDS, MOUNT_TEXT_BYTES_MAX};
 use eggs_proto::names::mount_text;
 use eggs_proto::{BlockServiceId, RegistryError, ServiceError, Time, address, flags, pb};
 use pb::registry_command::Command;
@@ -20,6 +20,9 @@ use crate::{level, schema, validate};
 const ENTRIES: Ring = Ring { tag: schema::AUDIT, rows_max: 10_000 };
 /// Of users who are no admins of the cluster. However much they do, the other entries stay.
 const OF_GRANTS: Ring = Ring { tag: schema::AUDIT_OF_GRANTS, rows_max: 10_000 };
+/// Of their share links, which any reader can make.
+const OF_LINKS: Ring = Ring { tag: schema::AUDIT_OF_LINKS, rows_max: 10_000 };
+const RINGS: [&Ring; 3] = [&ENTRIES, &OF_GRANTS, &OF_LINKS];
 /// The purge of a tree takes a request for each directory. If a user has [`PURGES_APART`] purges of the last [`PURGE_BURST`] among this many
 /// newest entries, further ones are merged into the last of them.
 pub(crate) const MERGED_WITHIN: u32 = 64;
@@ -40,7 +43,7 @@ pub fn audited<T: Table + ?Sized>(
 ) -> Result<pb::RegistryCommand, TableError> {
     let view: &dyn Table = &ByRef(view);
     let Some(entry) = entry else { return Ok(command) };
-    let since = if entry.is_by_grant { LEVEL_NEEDS } else { LEVEL_HISTORY };
+    let (_, since) = ring_of(&entry);
     if schema::meta(view)?.is_none_or(|meta| meta.level < since) {
         return Ok(command);
     }
@@ -89,15 +92,28 @@ pub(crate) fn note(view: &dyn Table, op: &pb::NoteChange) -> Result<Step, Stop> 
     Ok(log(Command::NoteChange(pb::NoteChange::default())))
 }
 
+/// The ring of an entry, and the level that has it.
+fn ring_of(entry: &pb::AuditEntry) -> (&'static Ring, u32) {
+    match entry.is_by_grant {
+        true if !entry.reported && entry.operation.ends_with("_share_link") => (&OF_LINKS, LEVEL_DRIVES),
+        true => (&OF_GRANTS, LEVEL_NEEDS),
+        false => (&ENTRIES, LEVEL_HISTORY),
+    }
+}
+
 /// Stores the entry of a command that has succeeded.
 pub(crate) fn store(tx: &mut Tx<'_>, time: Time, entry: pb::AuditEntry) -> Result<(), TableError> {
-    let [ring, other] = if entry.is_by_grant { [&OF_GRANTS, &ENTRIES] } else { [&ENTRIES, &OF_GRANTS] };
+    let (ring, _) = ring_of(&entry);
     if let Some((number, last)) = purge_to_extend(&*tx, ring, &entry, time)? {
         let object = common_path(&last.object, &entry.object);
         let purged = last.purged.saturating_add(entry.purged);
         return ring.replace(tx, number, &pb::AuditEntry { at: time.0, object, purged, ..last });
     }
-    let others = other.newest(&*tx)?;
+    let others = RINGS
+        .iter()
+        .filter(|other| other.tag != ring.tag)
+        .map(|other| other.newest(&*tx))
+        .sum::<Result<u64, _>>()?;
     ring.push(tx, |number| pb::AuditEntry { id: number + others, at: time.0, ..entry })
 }
 
@@ -135,7 +151,7 @@ pub(crate) fn list(view: &dyn Table, op: pb::ListAudit) -> Result<pb::AuditEntri
     let limit = op.limit.clamp(1, HISTORY_PAGE_MAX);
     let mut entries = Vec::new();
     let mut has_more = false;
-    for ring in [&ENTRIES, &OF_GRANTS] {
+    for ring in RINGS {
         let before = if op.before == 0 { 0 } else { first_number_from(view, ring, op.before)? };
         let (page, next) = ring.page::<pb::AuditEntry>(view, before, limit)?;
         entries.extend(page);

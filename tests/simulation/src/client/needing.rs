@@ -155,7 +155,7 @@ impl Workload {
         // Clocks jump and drift.
         let until = self.port().now() + IN_USE.as_nanos() as u64 / 2;
         for (holder, release) in [(1, false), (2, false), (1, true)] {
-            let op = pb::HoldFiles { files: vec![written.file.0], holder, release };
+            let op = pb::HoldFiles { files: vec![written.file.0], holder, release, is_written: false };
             self.acknowledged(written.file, Op::HoldFiles(op)).await?;
         }
         self.delete_anywhere(written, case).await?;

@@ -71,10 +71,14 @@ fn versions_outlast_keep_until_noncurrent_ends_them() {
         put(&ctl, path, b"1");
     }
     ctl.ok("rm -r /b/removed");
-    // The name that a file leaves is history, but not a version.
+    // A symbolic link is history, but not a version.
+    ctl.ok("ln -s f /b/sub/link");
+    ctl.ok("rm /b/sub/link");
     ctl.ok("mv /b/sub/old-name /b/sub/new-name");
     ctl.ok("policy set / keep=0s --now");
-    until("only versions are left", LIMIT, || (dead(&ctl, "/b/sub") == ["/b/sub/f"]).then_some(()));
+    until("only versions are left", LIMIT, || {
+        (dead(&ctl, "/b/sub") == ["/b/sub/f", "/b/sub/old-name"]).then_some(())
+    });
 
     let set = ctl.ok("policy set --json /b noncurrent=0s expire=30d").json();
     let holds = |name: &str, text: &str| {

@@ -221,3 +221,19 @@ fn writers_on_several_clients_stop_within_30_seconds() {
     println!("stopped {waited:?} after the limit, at {} of {LIMIT} bytes", used(&ctl, "/q").0);
     assert!(waited < Duration::from_secs(30), "{waited:?}");
 }
+
+#[test]
+fn a_directory_without_a_quota_needs_no_registry() {
+    let folder = scratch();
+    let mut daemons = eggs_tests::Daemons::start(folder.path());
+    let runtime = eggs_tests::runtime();
+    let client = runtime.block_on(daemons.client());
+    // Each of them begins a new shard, which has not asked about it yet.
+    let names = Vec::from_iter((0..8).map(|number| format!("/free{number}")));
+    daemons.ctl().ok(&format!("mkdir /limited {}", names.join(" ")));
+    daemons.ctl().ok("quota set /limited --bytes 1M");
+    daemons.kill("shuckle");
+    for name in names {
+        runtime.block_on(client.make(format!("{name}/file")).file("contents")).unwrap();
+    }
+}

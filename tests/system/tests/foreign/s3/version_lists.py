@@ -62,21 +62,22 @@ def test_a_mount_saves_versions_and_rm_r_leaves_them(versioned):
     (top / "a/b").mkdir(parents=True)
     for contents in b"1", b"2":
         (top / "a/b/saved").write_bytes(contents)
-    # An editor renames a new file over the old one, and its temporary name is not a key.
+    # An editor renames a new file over the old one, and its temporary name was a key, too.
     (top / "a/b/new").write_bytes(b"3")
     (top / "a/b/new").rename(top / "a/b/saved")
     saves = [("a/b/saved", contents) for contents in (b"3", b"2", b"1")]
-    until(lambda: listed(versioned) == saves)
+    renamed = [("a/b/new", None), ("a/b/new", b"3")]
+    until(lambda: listed(versioned) == renamed + saves)
 
     shutil.rmtree(top / "a")
     until(lambda: versioned.keys() == [])
-    assert listed(versioned) == listed(versioned, Prefix="a/b/s") == [("a/b/saved", None), *saves]
+    assert listed(versioned)[2:] == listed(versioned, Prefix="a/b/s") == [("a/b/saved", None), *saves]
     assert listed(versioned, Delimiter="/") == ["a/"]
 
     # These are other directories, with the same path.
     (top / "a/b").mkdir(parents=True)
     (top / "a/b/saved").write_bytes(b"4")
-    until(lambda: listed(versioned) == [("a/b/saved", b"4"), *saves])
+    until(lambda: listed(versioned) == [*renamed, ("a/b/saved", b"4"), ("a/b/saved", None), *saves])
 
 
 def test_keys_come_in_order_from_both_their_names(versioned):

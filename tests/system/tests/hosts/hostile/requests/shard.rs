@@ -414,6 +414,7 @@ impl Requests {
                 unset: self.many(Self::u32),
                 now: self.u64().is_multiple_of(2),
                 versioning: i32::try_from(self.u64() % 5).unwrap(),
+                versioning_changes: Vec::new(),
             }),
             38 => WriteOp::HoldFiles(pb::HoldFiles { files: self.many(Self::inode), ..Default::default() }),
             39 => WriteOp::Collect(pb::Collect {

@@ -1,0 +1,111 @@
+//! What can delete the files at a path, and who can see them without a login. Doors compare this before and after they move files.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use eggs_proto::retention::{ALL_TIME, Lifetime};
+use eggs_proto::text::period;
+use eggs_proto::{InodeId, Time, pb};
+use futures_util::future::{BoxFuture, try_join_all};
+
+use crate::error::Result;
+use crate::internal::Internal;
+use crate::upkeep::Upkeep;
+use crate::{Client, Resolved};
+
+/// A move takes one step at any size, so only the directories nearest to its top are searched.
+const DIRECTORIES_MAX: usize = 1024;
+const PAGES_AT_ONCE: usize = 32;
+
+/// What a place passes on to its files. The default is that of deleted files.
+#[derive(Debug, Clone, Default)]
+pub struct Exposure {
+    expire_ns: Option<u64>,
+    /// The directories above the path.
+    above: Vec<InodeId>,
+}
+
+impl<'a> Internal<'a> {
+    /// A failure gives the default, since it must fail no command.
+    pub fn exposure(self, path: &'a [u8]) -> BoxFuture<'a, Exposure> {
+        Box::pin(async move { self.0.exposure(path).await.map(|(_, exposure)| exposure).unwrap_or_default() })
+    }
+
+    /// For people: what is new for the files at `path`, which had the exposure `before`. What they have carried there counts as new.
+    pub fn exposure_notes(self, path: &'a [u8], before: &'a Exposure) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let client = self.0;
+            let Ok((found, mut now)) = client.exposure(path).await else { return Vec::new() };
+            let tree = client.first_directories(found.inode).await.unwrap_or_default();
+            let places = Upkeep::new(client).places(&tree).await.unwrap_or_default();
+            let carried = places.into_iter().filter_map(|place| place.retention?.kept?.expire_ns);
+            let entered = now.expire_ns.filter(|&age_ns| age_ns < before.expire_ns.unwrap_or(ALL_TIME));
+            let shortest = carried.chain(entered).min().filter(|&age_ns| age_ns != ALL_TIME);
+            let note = |age_ns: u64| {
+                format!("the policy expire deletes files there after {}", period(age_ns / 1_000_000_000))
+            };
+            let mut notes = Vec::from_iter(shortest.map(note));
+            now.above.retain(|directory| !before.above.contains(directory));
+            notes.extend(client.link_notes(&now.above, &tree).await.unwrap_or_default());
+            notes
+        })
+    }
+}
+
+impl Client {
+    async fn exposure(&self, path: &[u8]) -> Result<(Resolved, Exposure)> {
+        let found = self.at(Time::ZERO).lookup(path).await?;
+        let mut exposure =
+            Exposure { expire_ns: Lifetime::Expire.in_policies(&found.policies), above: vec![InodeId::ROOT] };
+        if self.is_closed() {
+            exposure
+                .above
+                .extend(Internal(self).lineage(found.directory, InodeId::ROOT).await?.directories());
+        }
+        Ok((found, exposure))
+    }
+
+    async fn first_directories(&self, top: InodeId) -> Result<Vec<InodeId>> {
+        let upkeep = Upkeep::new(self);
+        let mut found = Vec::from_iter(top.is_directory().then_some(top));
+        let mut waiting = VecDeque::from(found.clone());
+        while !waiting.is_empty() && found.len() < DIRECTORIES_MAX {
+            let asked = waiting.drain(..waiting.len().min(PAGES_AT_ONCE));
+            let pages = try_join_all(Vec::from_iter(
+                asked.map(|parent| upkeep.directories_in(parent, InodeId::NULL)),
+            ))
+            .await?;
+            let below = Vec::from_iter(
+                pages.into_iter().flat_map(|(entries, _)| entries).map(|entry| entry.directory),
+            );
+            waiting.extend(&below);
+            found.extend(below);
+        }
+        found.truncate(DIRECTORIES_MAX);
+        Ok(found)
+    }
+
+    /// The links of the directories `above`, and all links in a `tree`.
+    async fn link_notes(&self, above: &[InodeId], tree: &[InodeId]) -> Result<Vec<String>> {
+        let directories = Vec::from_iter(above.iter().chain(tree).map(|directory| directory.0));
+        if directories.is_empty() || !self.is_closed() || !self.shared.map().has_level_needs {
+            return Ok(Vec::new());
+        }
+        let settings = self.shared.ask_registry(pb::FindSettings { directories }).await?.directories;
+        let mut linked = BTreeSet::from_iter(
+            settings.iter().filter(|found| found.has_share_link).map(|found| InodeId(found.directory)),
+        );
+        let mut links =
+            if linked.is_empty() { Vec::new() } else { self.share_links().await.unwrap_or_default() };
+        links.retain(|link| linked.contains(&link.directory));
+        linked.retain(|&directory| links.iter().all(|link| link.directory != directory));
+        links.retain(|link| link.at.is_none() && (link.file.is_empty() || tree.contains(&link.directory)));
+        let own = links
+            .iter()
+            .map(|link| format!("a share link shows files there; `eggsctl share rm {}` revokes it", link.id));
+        Ok(own
+            .chain(
+                (!linked.is_empty()).then(|| "a share link of another user may show files there".to_owned()),
+            )
+            .collect())
+    }
+}

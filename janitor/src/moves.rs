@@ -1,0 +1,115 @@
+//! Removes the copies that killed moves to other areas have left (ADR 0058).
+//!
+//! A mover holds a key in a directory beside its copy. That directory has a policy, so its shard lists it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use eggs_client::internal::Internal;
+use eggs_client::upkeep::DirectoryEntry;
+use eggs_client::{ClientError, Replace};
+use eggs_proto::doubt::Destruction;
+use eggs_proto::limits::LEVEL_DRIVES;
+use eggs_proto::names::{MOVER, MOVER_KEY, MOVING};
+use eggs_proto::{InodeId, ShardId, pb};
+
+use crate::aging::tops_of;
+use crate::context::Context;
+
+/// A mover is without its key for a moment at its beginning and its end. So the key must be missing in two rounds, this far apart.
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+struct Watch {
+    /// The log index of each shard before a look that found no mover. So an idle cluster stays asleep.
+    searched: BTreeMap<ShardId, u64>,
+    without_key: BTreeSet<InodeId>,
+    /// The directories of each shard that have such a policy for another reason.
+    others: BTreeMap<ShardId, BTreeSet<InodeId>>,
+}
+
+pub(crate) async fn run(context: &Context) {
+    let mut watch = Watch::default();
+    loop {
+        tokio::time::sleep(context.settings.tier_interval.max(PAUSE_MIN)).await;
+        context
+            .until(|map| {
+                context.is_chosen(map) && map.level >= LEVEL_DRIVES && !Destruction::Collection.waits(map)
+            })
+            .await;
+        if let Err(error) = watch.round(context).await {
+            tracing::debug!(%error, "cannot look for killed moves");
+        }
+    }
+}
+
+fn is_scratch(place: &pb::DirectoryPlaces) -> bool {
+    let kept = place.retention.as_ref().and_then(|own| own.kept);
+    place.owner != 0 && kept.is_some_and(|kept| kept.keep_ns == Some(0))
+}
+
+impl Watch {
+    async fn round(&mut self, context: &Context) -> Result<(), ClientError> {
+        let suspects = std::mem::take(&mut self.without_key);
+        for group in context.client.cluster_map().await?.groups {
+            let Ok(shard) = ShardId::try_from(group.group) else { continue };
+            if self.searched.get(&shard) == Some(&group.applied_index) {
+                continue;
+            }
+            let movers = movers(context, shard, self.others.entry(shard).or_default()).await?;
+            self.searched.extend(movers.is_empty().then_some((shard, group.applied_index)));
+            for mover in movers {
+                if context.client.names_in(mover.directory, "")?.key(MOVER_KEY)?.get().await?.is_some() {
+                    continue;
+                }
+                self.without_key.insert(mover.directory);
+                if suspects.contains(&mover.directory)
+                    && let Err(error) = Box::pin(remove_copy(context, &mover)).await
+                {
+                    tracing::warn!(%error, "the copy of a killed move is not removed");
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn movers(
+    context: &Context,
+    shard: ShardId,
+    others: &mut BTreeSet<InodeId>,
+) -> Result<Vec<DirectoryEntry>, ClientError> {
+    let mut found = Vec::new();
+    let known = std::mem::take(others);
+    for directory in tops_of(context, shard, is_scratch).await? {
+        let entry = if known.contains(&directory) {
+            None
+        } else {
+            context.upkeep.entry_of_directory(directory).await?
+        };
+        match entry.filter(|entry| entry.name.starts_with(MOVING.as_bytes()) && entry.name.ends_with(MOVER)) {
+            Some(mover) => found.push(mover),
+            None => drop(others.insert(directory)),
+        }
+    }
+    Ok(found)
+}
+
+async fn remove_copy(context: &Context, mover: &DirectoryEntry) -> Result<(), ClientError> {
+    let client = &context.client;
+    let parent = client.directory_inode(mover.parent).await?;
+    let name = mover.name.strip_suffix(MOVER).unwrap_or_default();
+    // A mover that was only cut off must not give its name to a copy that is half removed.
+    let taken = [name, b"-old"].concat();
+    match parent.rename_to(name, &parent, &taken, Replace::Refuse).await {
+        Err(error) if error.refusal().is_some() => {}
+        renamed => drop(renamed?),
+    }
+    if let Ok(copy) = parent.lookup(&taken).await {
+        // Any writer can give a tree such a name, but may not end its settings.
+        if !copy.inode.is_directory() || client.settings_in_tree(copy.inode).await?.is_empty() {
+            Internal(client).remove_tree(&parent, &taken).await?;
+        }
+    }
+    parent.rmdir(&mover.name).await.map(drop)
+}
