@@ -7,6 +7,7 @@ mod link;
 mod other_area;
 mod past;
 mod renaming;
+pub(crate) mod revoked;
 mod root;
 pub(crate) mod space;
 

@@ -23,6 +23,7 @@ use tracing::Instrument as _;
 
 use crate::backend::Cluster;
 use crate::backend::errors::needs_logging;
+use crate::backend::revoked::Protections;
 use crate::backend::space::SpaceCache;
 use crate::dispatch::error_log::ErrorLog;
 use crate::dispatch::syncing::LateErrors;
@@ -58,6 +59,7 @@ pub(crate) struct Mount {
     names: Mutex<Names>,
     /// Set when the kernel is answered.
     pub record: OnceLock<Record>,
+    pub protections: Protections,
     /// How long the cluster is asked for an answer about names.
     grace: Duration,
     started: Instant,
@@ -82,6 +84,7 @@ impl Mount {
             late: Mutex::default(),
             names: Mutex::new(names),
             record: OnceLock::new(),
+            protections: Protections::default(),
             grace,
             started: Instant::now(),
             requests: AtomicU64::new(0),

@@ -38,6 +38,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::locks::{Described, taking};
 use self::reply::Slot;
+use crate::backend::errors::Failure;
+use crate::backend::revoked::Reader;
 use crate::dispatch::Mount;
 use crate::eager;
 
@@ -58,6 +60,8 @@ pub(crate) struct Kernel {
     ended: CancellationToken,
     incarnation: Incarnation,
     offer: Arc<OnceLock<init::Offer>>,
+    /// Of this process. Its login reads everything anyway.
+    uid: u32,
 }
 
 fn node(number: INodeNo) -> NodeId {
@@ -101,7 +105,13 @@ fn opening(header: &fuser::Request, flags: i32) -> Opening {
 
 impl Kernel {
     fn new(mount: Arc<Mount>, incarnation: Incarnation) -> Kernel {
-        Kernel { mount, ended: CancellationToken::new(), incarnation, offer: Arc::default() }
+        Kernel {
+            mount,
+            ended: CancellationToken::new(),
+            incarnation,
+            offer: Arc::default(),
+            uid: rustix::process::geteuid().as_raw(),
+        }
     }
 
     fn ask(&self, request: Request, responder: Responder) {
@@ -111,6 +121,28 @@ impl Kernel {
             _ => self.mount.ask_after_others(request, responder),
         });
         self.pass_gate();
+    }
+
+    /// As [`Kernel::ask`], for a request that reads a node. In the past, another user than the mount's also needs today's permission.
+    fn ask_to_read(&self, header: &fuser::Request, ino: INodeNo, request: Request, responder: Responder) {
+        let is_other = |uid: u32| uid != 0 && uid != self.uid;
+        let past =
+            header.uid().is_none_or(is_other).then(|| self.mount.names().way_in_past(node(ino))).flatten();
+        let Some((at, way)) = past else { return self.ask(request, responder) };
+        // The requests of a mount that can map ids name no user.
+        let named = || Some(Reader { uid: header.uid()?, groups: Vec::from_iter(header.gid()) });
+        let reader = self.mount.writable.shared.closers.reader(header.pid()).or_else(named);
+        let Some(reader) = reader.filter(|reader| is_other(reader.uid)) else {
+            return self.ask(request, responder);
+        };
+        let mount = Arc::clone(&self.mount);
+        self.mount.spawn(async move {
+            match Box::pin(mount.is_revoked(&reader, at, &way)).await {
+                Ok(false) => mount.ask(request, responder),
+                Ok(true) => responder.send(Err(Errno::ACCESS)),
+                Err(error) => responder.send(Err(Failure::from(error).errno())),
+            }
+        });
     }
 
     fn pass_gate(&self) {
@@ -237,7 +269,12 @@ impl Filesystem for Kernel {
     }
 
     fn readlink(&self, header: &fuser::Request, ino: INodeNo, reply: ReplyData) {
-        self.ask(Request::ReadLink { node: node(ino) }, Slot::Link(reply).of("readlink", header));
+        self.ask_to_read(
+            header,
+            ino,
+            Request::ReadLink { node: node(ino) },
+            Slot::Link(reply).of("readlink", header),
+        );
     }
 
     fn mknod(
@@ -340,7 +377,12 @@ impl Filesystem for Kernel {
         reply: ReplyOpen,
     ) {
         let how = Opening { removes_setid, ..opening(header, flags.0) };
-        self.ask(Request::Open { node: node(ino), how }, Slot::Open(reply).of("open", header));
+        self.ask_to_read(
+            header,
+            ino,
+            Request::Open { node: node(ino), how },
+            Slot::Open(reply).of("open", header),
+        );
     }
 
     fn read(
@@ -468,7 +510,12 @@ impl Filesystem for Kernel {
     }
 
     fn opendir(&self, header: &fuser::Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.ask(Request::OpenDirectory { node: node(ino) }, Slot::Open(reply).of("opendir", header));
+        self.ask_to_read(
+            header,
+            ino,
+            Request::OpenDirectory { node: node(ino) },
+            Slot::Open(reply).of("opendir", header),
+        );
     }
 
     fn readdir(
@@ -549,7 +596,11 @@ impl Filesystem for Kernel {
             return self.pass_gate();
         }
         let request = Request::Xattr { node: node(ino), name: bytes(name), room: size };
-        self.ask(request, Slot::Xattr(reply).of("getxattr", header));
+        let responder = Slot::Xattr(reply).of("getxattr", header);
+        match name.as_bytes().starts_with(b"user.") {
+            true => self.ask_to_read(header, ino, request, responder),
+            false => self.ask(request, responder),
+        }
     }
 
     fn listxattr(&self, header: &fuser::Request, ino: INodeNo, size: u32, reply: ReplyXattr) {

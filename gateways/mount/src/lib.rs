@@ -36,6 +36,7 @@
 //! - **MT-21** Written bytes that cannot be published can be undeleted, whatever their size and whatever has happened to their directory,
 //!   if the cluster has room and the mount may write to a directory on their path. That excludes a file which this mount has unlinked.
 //! - **MT-22** Every version that an open file needs is marked as in use until that need ends, so no purge takes it.
+//! - **MT-23** A user who has lost the right to read a file or a directory cannot read its past either (`backend::revoked`).
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use eggs_proto::{InodeId, Time};
 
 use super::dot_eggs::top;
@@ -14,6 +15,7 @@ use super::nodes::Node;
 use super::{Decision, Names, Next};
 use crate::attributes::View;
 use crate::errno::Errno;
+use crate::numbers::NodeId;
 use crate::request::{Call, Entry, HandleId, NameInDir, Past, Reply};
 
 /// A thread that has not used its instant for this long gets a new one.
@@ -81,6 +83,24 @@ impl Names {
         for kept in self.instants.0.values_mut().filter(|kept| kept.past.at == at) {
             kept.used_at = self.now;
         }
+    }
+
+    /// The instant that a node shows, and the way to it from the top of that view. The top has no name. `None`: it is not of the past.
+    pub fn way_in_past(&self, id: NodeId) -> Option<(Time, Vec<(Bytes, InodeId)>)> {
+        let node = self.nodes.get(id)?;
+        let View::At(at) = node.view else { return None };
+        let name = |inode| Some(self.nodes.get(self.nodes.of_inode(node.view, inode)?)?.name()?.name.clone());
+        let way = self.way_up(node.view, node.inode()).into_iter().rev().enumerate();
+        Some((
+            at,
+            way.map(|(depth, inode)| (name(inode).filter(|_| depth > 0).unwrap_or_default(), inode))
+                .collect(),
+        ))
+    }
+
+    /// The owner that programs see, if the mount shows the same one everywhere.
+    pub fn shown_owner(&self) -> (Option<u32>, Option<u32>) {
+        (self.settings.uid, self.settings.gid)
     }
 
     /// An inode and the directories above it, as far as the kernel has them in this view.

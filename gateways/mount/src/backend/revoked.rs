@@ -1,0 +1,176 @@
+//! Access that was taken away stays away in the past (MT-23).
+//!
+//! The kernel checks the permissions that a file had then, so that copies from there keep them. This file adds those of today: of the same
+//! inodes, of the directories that they are in now, and of what has their names. A save makes another inode, so all three are needed.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use eggs_client::upkeep::Upkeep;
+use eggs_client::{ClientError, ListOptions, Metadata};
+use eggs_proto::acl::{self, Acl, Protection};
+use eggs_proto::lineage::Lineage;
+use eggs_proto::{InodeId, Time};
+use parking_lot::Mutex;
+
+use super::errors::is_out_of_reach;
+use crate::dispatch::Mount;
+
+const READ: u32 = 0o4;
+const SEARCH: u32 = 0o1;
+/// A `chmod` applies to the past after this time. A walk through a snapshot asks about the same directories for each file.
+const REMEMBERED_FOR: Duration = Duration::from_secs(1);
+const REMEMBERED_MAX: usize = 4096;
+
+/// The user of a program.
+pub(crate) struct Reader {
+    pub uid: u32,
+    pub groups: Vec<u32>,
+}
+
+#[derive(Debug, Clone)]
+struct Seen {
+    inode: InodeId,
+    /// Null for a file, and for a removed directory.
+    parent: InodeId,
+    protection: Protection,
+}
+
+/// Today's directories, by their parent and name, or by their inode and an empty name.
+#[derive(Debug, Default)]
+pub(crate) struct Protections(Mutex<HashMap<(InodeId, Bytes), (Instant, Seen)>>);
+
+impl Mount {
+    /// Whether a reader has lost the right to the last inode of a `way` since an instant.
+    pub async fn is_revoked(
+        &self,
+        reader: &Reader,
+        at: Time,
+        way: &[(Bytes, InodeId)],
+    ) -> Result<bool, ClientError> {
+        let top =
+            self.cluster.shown.borrow().directory.or(way.first().map(|&(_, top)| top)).unwrap_or_default();
+        let mut at_path = Some(top);
+        let mut parent = InodeId::NULL;
+        for (depth, (name, inode)) in way.iter().enumerate() {
+            let right = if depth + 1 == way.len() { READ } else { SEARCH };
+            let denies = |seen: &Seen| !seen.protection.allows(reader.uid, &reader.groups, right);
+            let by_path = self.today(at_path.unwrap_or_default(), name).await?;
+            let mut found = Vec::from_iter(by_path.clone());
+            if by_path.as_ref().is_none_or(|there| there.inode != *inode) {
+                found.extend(self.today(parent, name).await?);
+                found.extend(self.today(*inode, &Bytes::new()).await?);
+                let last =
+                    self.last_saved(parent, name, at).await?.filter(|_| inode.is_file()).unwrap_or(*inode);
+                found.extend(self.today(last, &Bytes::new()).await?);
+                if depth > 0 && self.is_shut_away(reader, last, (parent, top)).await? {
+                    return Ok(true);
+                }
+            }
+            found.retain(|seen| seen.inode.kind() == inode.kind());
+            // If the permissions of then deny it too, the kernel has let the program in by a capability or a group that is not known here.
+            if found.iter().any(denies)
+                && !denies(&self.protected(self.cluster.client.at(at).stat_inode(*inode).await?))
+            {
+                return Ok(true);
+            }
+            at_path = by_path.map(|there| there.inode);
+            parent = *inode;
+        }
+        Ok(false)
+    }
+
+    /// The last version of the file that had a name at an instant, if that file was removed or moved since.
+    async fn last_saved(
+        &self,
+        directory: InodeId,
+        name: &Bytes,
+        at: Time,
+    ) -> Result<Option<InodeId>, ClientError> {
+        let options =
+            ListOptions { dead: true, prefix: name.clone(), since: at.next(), ..ListOptions::default() };
+        let mut listing = self.cluster.client.list_inode(directory, options);
+        while !name.is_empty() && !listing.has_ended() {
+            let page = match listing.next_entries().await {
+                Err(error) if is_out_of_reach(&error) => break,
+                page => page?,
+            };
+            if let Some(end) = page.iter().find(|entry| entry.name != name || entry.at_key().left_gap) {
+                return Ok((end.name == name).then_some(InodeId(end.target)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether an inode was moved from `parent` to a directory that the reader cannot reach from the `top`.
+    async fn is_shut_away(
+        &self,
+        reader: &Reader,
+        inode: InodeId,
+        (parent, top): (InodeId, InodeId),
+    ) -> Result<bool, ClientError> {
+        let now_in = match inode.is_directory() {
+            true => self.today(inode, &Bytes::new()).await?.map(|seen| seen.parent),
+            false => Upkeep::new(&self.cluster.client)
+                .stored_totals(inode)
+                .await?
+                .map(|report| InodeId(report.counted_in)),
+        };
+        let mut lineage = Lineage::of(now_in.filter(|&now_in| now_in != parent).unwrap_or_default());
+        while let Some(here) = lineage.missing_below(top) {
+            let Some(seen) = self.today(here, &Bytes::new()).await? else { break };
+            if !seen.protection.allows(reader.uid, &reader.groups, SEARCH) {
+                return Ok(true);
+            }
+            lineage.add(seen.parent);
+        }
+        Ok(false)
+    }
+
+    /// What has a name in a directory now. Without a name it is that inode itself.
+    async fn today(&self, inode: InodeId, name: &Bytes) -> Result<Option<Seen>, ClientError> {
+        let client = &self.cluster.client;
+        let key = (inode, name.clone());
+        if let Some((_, seen)) =
+            self.protections.0.lock().get(&key).filter(|(at, _)| at.elapsed() < REMEMBERED_FOR)
+        {
+            return Ok(Some(seen.clone()));
+        }
+        let asked = Instant::now();
+        let found = match name.is_empty() {
+            _ if inode.is_null() => return Ok(None),
+            true => client.stat_inode(inode).await,
+            false if inode.is_directory() => {
+                self.cluster.directory(inode)?.lookup(name).await.map(|found| found.metadata)
+            }
+            false => return Ok(None),
+        };
+        let seen = match found {
+            Err(error) if is_out_of_reach(&error) => return Ok(None),
+            found => self.protected(found?),
+        };
+        let mut known = self.protections.0.lock();
+        if known.len() >= REMEMBERED_MAX {
+            known.clear();
+        }
+        known.extend(seen.inode.is_directory().then(|| (key, (asked, seen.clone()))));
+        Ok(Some(seen))
+    }
+
+    fn protected(&self, found: Metadata) -> Seen {
+        let (uid, gid) = self.names().shown_owner();
+        let acl = found
+            .xattrs
+            .into_iter()
+            .find(|(name, _)| name == acl::ACCESS)
+            .and_then(|(_, value)| Acl::parse(&value));
+        let protection = Protection {
+            mode: found.mode,
+            uid: uid.unwrap_or(found.uid),
+            gid: gid.unwrap_or(found.gid),
+            acl,
+        };
+        Seen { inode: found.inode, parent: found.parent.unwrap_or_default(), protection }
+    }
+}
