@@ -12,6 +12,7 @@ use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
 use crate::path::find_behind_links;
+use crate::placeholders::is_uploads;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, Change, ClusterPath, Difference, Error, Event, Operation, Result, TreePath, Trees};
@@ -157,6 +158,9 @@ impl Differ {
 
     /// Compares what one name led to. Adds the directories that must be compared to `below`.
     fn compare(&self, sides: [Option<(TreePath, Metadata)>; 2], below: &mut Vec<Node>) -> Result {
+        let sides = sides.map(|side| {
+            side.filter(|(path, of)| !is_uploads(path.name().unwrap_or_default(), of.is_directory()))
+        });
         let found = |(path, of): &(TreePath, Metadata)| Found {
             path: path.clone(),
             inode: of.inode,

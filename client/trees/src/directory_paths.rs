@@ -61,7 +61,11 @@ impl DirectoryPaths {
             link.path.truncate(slash.map_or(0, |slash| slash.max(1)));
         }
         let mut links = self.update(links, |link| (link.directory, &mut link.path)).await?;
-        for (link, _) in links.iter_mut().filter(|(link, _)| !link.file.is_empty()) {
+        for (link, is_found) in links.iter_mut().filter(|(link, _)| !link.file.is_empty()) {
+            let directory = self.client.names_in(link.directory, "")?.at(link.at.unwrap_or_default());
+            if directory.lookup(&link.file).await.is_err_and(|error| error.is_not_found()) {
+                *is_found = Some(false);
+            }
             let above = link.path.strip_suffix(b"/").unwrap_or(&link.path);
             link.path = [above, b"/", &link.file].concat();
         }

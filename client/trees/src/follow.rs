@@ -20,6 +20,7 @@ use std::collections::HashMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use eggs_client::internal::Internal;
 use eggs_client::{Client, ClientBuilder, Refusal};
 use eggs_janitor_core::exports::Entries;
 use eggs_proto::{InodeId, Time};
@@ -259,6 +260,12 @@ impl Follower {
         if settled.surely_has_files
             || has_file(&then, settled.top).await.about(&self.from)?
             || !has_file(&now, replica.inode()).await.about(&replica.path)?
+        {
+            return Ok(());
+        }
+        let record = Record::read(&self.trees.client, replica.directory(), source, &self.from).await?;
+        if let Some(complete) = record.complete()
+            && Internal(source).has_expired(settled.top, complete.at()).await.unwrap_or(false)
         {
             return Ok(());
         }

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Duration;
 
+use eggs_client::internal::Internal;
 use eggs_client::{ListOptions, ObjectLock, PUBLISH_PAUSE, Replace};
+use eggs_proto::names::{MOVED, MOVER, MOVER_KEY};
 use eggs_proto::settings::Setting;
 use eggs_proto::{InodeId, Time};
 
@@ -13,6 +16,9 @@ use crate::{
     placeholders,
 };
 
+/// The key of a mover would cost more than the copy of a shorter file.
+const BRIEF_BYTES: u64 = 1 << 20;
+const MOVER_LIFETIME: Duration = Duration::from_secs(30);
 const UNFINISHED: &str = "a mount has not finished writing it, so nothing is moved; wait until it is closed, or remove it if that mount has died (below .eggs-uploads, an S3 upload is not completed)";
 
 /// After other errors, the copy may still get its name.
@@ -28,7 +34,7 @@ fn copy_prefix(original: InodeId) -> String {
 impl Trees {
     /// Does what [`Client::rename`](eggs_client::Client::rename) refuses with [`is_other_area`](eggs_client::ClientError::is_other_area),
     /// as `mv` does between filesystems: it copies, and then deletes the original. The copy appears whole, with all that is set on the
-    /// directories of the original. If a setting cannot go along, a mount is writing a new file in the original, or the original has
+    /// directories of the original. If a setting cannot go along, a mount is writing a file in the original, or the original has
     /// changed while it was copied, this fails and nothing is moved. If a directory changes after that, this fails and both stay.
     pub async fn move_across(&self, from: &ClusterPath, to: &ClusterPath, replace: Replace) -> Result {
         let client = self.client();
@@ -44,6 +50,9 @@ impl Trees {
         if found.is_directory() {
             return self.rename_across(from, to, false, &|| true).await;
         }
+        let above = client.directory(&from.parent()).await.about(from)?;
+        let into = client.directory(&to.parent()).await.about(to)?;
+        let _within = Internal(client).move_within(found.inode, &above, &into).await.about(from)?;
         // Only a regular file under versioning has an answer.
         let lock = unless_refused(client.object_lock(from.as_bytes(), None).await).about(from)?;
         if found.is_file() && lock.is_some_and(|lock| lock != ObjectLock::default()) {
@@ -56,7 +65,6 @@ impl Trees {
         }
         placed?;
         // A version that was saved since the copy must stay.
-        let above = client.directory(&from.parent()).await.about(from)?;
         above.unlink_expected(from.name().unwrap_or_default(), found.inode).await.about(from)?;
         trees.remove_leftovers(found.inode, &to.parent()).await;
         Ok(())
@@ -74,8 +82,11 @@ impl Trees {
     ) -> Result {
         let client = self.client();
         let trees = Trees::new(client);
-        client.check_level_for_handover(from.as_bytes()).await.about(from)?;
+        let into = client.directory(&to.parent()).await.about(to)?;
+        Internal(client).check_handover(from.as_bytes(), Some(into.inode())).await.about(from)?;
         let original = client.resolve(from).await.about(from)?;
+        let above = client.directory(&from.parent()).await.about(from)?;
+        let _within = Internal(client).move_within(original, &above, &into).await.about(from)?;
         let (copy, began) = trees.copy_beside(from, original, to).await?;
         let removed = match is_wanted() {
             true if replaces => unless_missing(client.rmdir(to).await).about(to),
@@ -142,12 +153,49 @@ impl Trees {
             }
             self.check_unchanged(from, began..Time::ZERO, "it was changed while it was copied").await
         };
-        if let Err(error) = copied.await {
+        let copying = Box::pin(copied);
+        let is_brief =
+            !original.is_directory() && client.stat_inode(original).await.about(from)?.size < BRIEF_BYTES;
+        let copied = if is_brief { copying.await } else { self.while_alive(&copy, copying).await };
+        if let Err(error) = copied {
             // The first failure says more.
             let _ = self.remove_all(&copy).await;
             return Err(error);
         }
         Ok((copy, began))
+    }
+
+    /// Runs `copying`, and holds a key beside the copy meanwhile. If this program dies, the janitor removes the copy.
+    async fn while_alive(&self, copy: &ClusterPath, copying: impl Future<Output = Result>) -> Result {
+        let client = self.client();
+        let sign = [copy.as_bytes(), MOVER].concat();
+        let hold = async {
+            client
+                .make(&sign)
+                .scratch()
+                .directory()
+                .await?
+                .key(MOVER_KEY)?
+                .lifetime(MOVER_LIFETIME)
+                .hold("")
+                .await
+        };
+        // A full quota or an older cluster may refuse it, and the move works without.
+        let guard = hold.await.ok();
+        let mut copying = std::pin::pin!(copying);
+        let mut copied = None;
+        if let Some(guard) = guard {
+            tokio::select! {
+                result = &mut copying => copied = Some(result),
+                () = guard.lost() => {}
+            }
+            let _ = guard.release().await;
+        }
+        let _ = client.rmdir(&sign).await;
+        match copied {
+            Some(result) => result,
+            None => copying.await,
+        }
     }
 
     /// Removes what was copied since `began`, and has handed over these settings.
@@ -159,7 +207,7 @@ impl Trees {
             return self.remove_all(from).await;
         }
         // Mounts and gateways use the original until they have noticed that it has left its path.
-        let away = from.parent().join(format!(".eggs-moved-{}", began.0).as_bytes());
+        let away = from.parent().join(format!("{MOVED}{}", began.0).as_bytes());
         self.client().rename(from, &away, Replace::Refuse).await.about(from)?;
         let renamed = self.client().at(Time::ZERO).lookup(&away).await.about(&away)?.created_at;
         tokio::time::sleep(PUBLISH_PAUSE).await;

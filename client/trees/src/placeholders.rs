@@ -7,8 +7,9 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use eggs_client::{ListOptions, View};
-use eggs_proto::{InodeId, Time};
+use eggs_client::upkeep::Upkeep;
+use eggs_client::{Client, ListOptions, View};
+use eggs_proto::{InodeId, Time, pb};
 
 use crate::error::unless_missing;
 use crate::run::Run;
@@ -29,6 +30,9 @@ pub(crate) async fn find(trees: &Trees, path: &ClusterPath) -> Result<Option<Tre
         let visited = walk::visit(search.clone(), vec![(top.inode, path.into())], &run).await;
         return Ok(run.finish(visited, search.found.get().cloned())?);
     }
+    if is_written(client, top.inode, None).await.about(path)? {
+        return Ok(Some(path.into()));
+    }
     if top.size > 0 {
         return Ok(None);
     }
@@ -37,6 +41,19 @@ pub(crate) async fn find(trees: &Trees, path: &ClusterPath) -> Result<Option<Tre
     let mut listing = parent.list(ListOptions { prefix, page: 1, ..ListOptions::default() });
     listing.next_page().await.about(path)?;
     Ok(listing.is_placeholder(top.inode).then(|| path.into()))
+}
+
+/// Whether a mount has reported that it is changing the file.
+async fn is_written(
+    client: &Client,
+    file: InodeId,
+    listed: Option<pb::Attributes>,
+) -> eggs_client::Result<bool> {
+    let found = match listed {
+        None => Upkeep::new(client).attributes_of(file).await?,
+        listed => listed,
+    };
+    Ok(found.is_some_and(|found| found.written_until > client.now().0))
 }
 
 struct Search {
@@ -48,16 +65,21 @@ impl Visitor for Search {
     type Node = (InodeId, TreePath);
 
     async fn enter(&self, (directory, path): &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {
-        let mut listing = self.view.list_inode(*directory, ListOptions::default());
+        let mut listing =
+            self.view.list_inode(*directory, ListOptions { attributes: true, ..ListOptions::default() });
         while self.found.get().is_none()
-            && let Some(page) = unless_missing(listing.next_page().await).about(&*path)?.flatten()
+            && !listing.has_ended()
+            && let Some(page) = unless_missing(listing.next_entries().await).about(&*path)?
         {
-            for entry in
-                page.into_iter().filter(|entry| !is_uploads(&entry.name, entry.target.is_directory()))
-            {
-                if entry.target.is_directory() {
-                    entered.children.push((entry.target, path.join(&entry.name)));
-                } else if listing.is_placeholder(entry.target) {
+            for entry in page {
+                let target = InodeId(entry.target);
+                if target.is_directory() {
+                    entered
+                        .children
+                        .extend((!is_uploads(&entry.name, true)).then(|| (target, path.join(&entry.name))));
+                } else if entry.placeholder
+                    || is_written(self.view.client(), target, entry.attributes).await.about(&*path)?
+                {
                     self.found.get_or_init(|| path.join(&entry.name));
                 }
             }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use eggs_client::{Client, Entry, Listing};
+use eggs_client::{Client, ClientError, Entry, Listing};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -26,11 +26,18 @@ struct Shared {
     /// The first refusal, and the number of all.
     refused: Mutex<Option<(Error, u64)>>,
     not_kept_paths: AtomicU64,
+    /// While it is set, refusals of quotas are not reported. It keeps the first.
+    deferred: Mutex<Option<Vec<Error>>>,
 }
 
 impl Run {
     pub(crate) fn new(trees: &Trees) -> Run {
-        Run(Arc::new(Shared { trees: trees.clone(), refused: Mutex::new(None), not_kept_paths: 0.into() }))
+        Run(Arc::new(Shared {
+            trees: trees.clone(),
+            refused: Mutex::new(None),
+            not_kept_paths: 0.into(),
+            deferred: Mutex::default(),
+        }))
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -61,6 +68,12 @@ impl Run {
 
     /// Reports an error about one path, so that the caller can continue. Returns an error that is final.
     pub(crate) fn tolerate(&self, error: Error) -> Result {
+        if error.client_error().is_some_and(ClientError::is_over_quota)
+            && let Some(deferred) = &mut *self.0.deferred.lock()
+        {
+            deferred.extend(deferred.is_empty().then_some(error));
+            return Ok(());
+        }
         if error.is_final() {
             return Err(error);
         }
@@ -69,6 +82,19 @@ impl Run {
         }
         self.0.refused.lock().get_or_insert_with(|| (error.clone(), 0)).1 += 1;
         self.report(Event::Refused(&error))
+    }
+
+    /// Runs `work`. Returns false if quotas have refused some paths, and nothing else has failed. Those refusals are not reported.
+    pub(crate) async fn fits(&self, work: impl Future<Output = Result>) -> Result<bool> {
+        *self.0.deferred.lock() = Some(Vec::new());
+        let result = work.await;
+        let Some(first) = self.0.deferred.lock().take().and_then(|mut all| all.pop()) else {
+            return result.map(|()| true);
+        };
+        if self.0.refused.lock().is_none() && !result.as_ref().is_err_and(Error::is_final) {
+            return Ok(false);
+        }
+        result.and(Err(first))
     }
 
     /// Tolerates the error of a result. Returns true if there was one.

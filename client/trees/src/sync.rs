@@ -9,6 +9,7 @@ mod copier;
 mod delete;
 pub(crate) mod earlier;
 pub(crate) mod ends;
+mod lookalike;
 pub(crate) mod options;
 mod rollback;
 mod visit;
@@ -17,14 +18,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use eggs_client::Client;
+use eggs_client::internal::Internal;
 use eggs_proto::Time;
 use parking_lot::Mutex;
 
+use self::ends::WriteEnd;
 use crate::local::write::is_root;
 use crate::run::Run;
 use crate::transfer::Transfer;
 use crate::xattrs::Mirrored;
-use crate::{ClusterPath, Copied, Error, Hint, NotKept, Operation, Result, TreePath, Trees, walk};
+use crate::{
+    About as _, ClusterPath, Copied, Error, Hint, NotKept, Operation, Result, TreePath, Trees, walk,
+};
 use copier::Copier;
 use earlier::Earlier;
 use ends::{Location, ReadEnd};
@@ -177,6 +182,7 @@ async fn sync(
         removals: Mutex::default(),
         in_the_way: AtomicBool::new(false),
         has_removed: AtomicBool::new(false),
+        makes_room: AtomicBool::new(false),
     });
     let result = copy_and_remove(&syncer, root).await;
     let (counted, copied) = (*syncer.summary.lock(), *transfer.summary());
@@ -187,12 +193,12 @@ async fn sync(
 
 async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     let options = &syncer.options;
-    if let Err(error) = copy(syncer, &root).await {
+    if let Err(error) = copy_or_find_room(syncer, &root).await {
         syncer.summary.lock().has_skipped_removal = options.delete && !error.is_final();
         return Err(error);
     }
     let removals = std::mem::take(&mut *syncer.removals.lock());
-    if !removals.is_empty() && !syncer.has_entries.load(Relaxed) {
+    if !removals.is_empty() && !syncer.has_entries.load(Relaxed) && !has_expired(syncer, &root).await? {
         return Err(
             Error::refused("", "the source is empty, so nothing is removed").with_hint(Hint::RemoveInstead)
         );
@@ -202,7 +208,8 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     }
     // A rollback may have moved a directory back that was in the way.
     let has_made_way = syncer.is_rollback && syncer.in_the_way.load(Relaxed);
-    if removals.is_empty() && !has_made_way {
+    let lacks_room = syncer.makes_room.swap(false, Relaxed);
+    if removals.is_empty() && !has_made_way && !lacks_room {
         return Ok(());
     }
     // After a revoke during the walk, the source may have listed only the way to another grant.
@@ -210,10 +217,57 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     delete::remove(syncer, removals).await?;
     syncer.has_removed.store(true, Relaxed);
     // Copies what had to wait for the removal.
-    if syncer.in_the_way.load(Relaxed) {
+    if lacks_room {
+        syncer.summary.lock().same_files = 0;
+        copy(syncer, &root).await?;
+    } else if syncer.in_the_way.load(Relaxed) {
         visit_again(syncer, root).await?;
     }
     Ok(())
+}
+
+/// A rollback or a follower must not fail if its result fits a quota. So if the copies do not fit yet, this only finds what to remove.
+async fn copy_or_find_room(syncer: &Arc<SyncTree>, root: &Node) -> Result {
+    let transfer = &syncer.copier.transfer;
+    let mirrors = syncer.options.delete && (syncer.is_rollback || transfer.remote.is_some());
+    if !mirrors {
+        return copy(syncer, root).await;
+    }
+    if transfer.run.fits(Box::pin(copy(syncer, root))).await? {
+        return Ok(());
+    }
+    syncer.removals.lock().clear();
+    if !Box::pin(may_fit(syncer, root)).await.about("")? {
+        // This names the files that do not fit.
+        return copy(syncer, root).await;
+    }
+    syncer.makes_room.store(true, Relaxed);
+    visit_again(syncer, root.clone()).await
+}
+
+/// Whether the whole source fits the quotas of a follower's copy. History has no totals, so a rollback must try.
+async fn may_fit(syncer: &SyncTree, root: &Node) -> eggs_client::Result<bool> {
+    let transfer = &syncer.copier.transfer;
+    let (Some(source), ReadEnd::Cluster(top, _), WriteEnd::Cluster(copy, _)) =
+        (&transfer.remote, &root.from, &root.to)
+    else {
+        return Ok(true);
+    };
+    let wanted = source.census().await?.usage(*top).await?;
+    let used = transfer.run.client().census().await?.usage(copy.inode()).await?;
+    let room = copy.headroom().await;
+    let fits = |room: Option<(u64, u64)>, wanted: u64, used: u64| {
+        room.is_none_or(|(_, left)| wanted.saturating_sub(used) <= left)
+    };
+    Ok(fits(room.bytes, wanted.bytes, used.bytes) && fits(room.entries, wanted.entries(), used.entries()))
+}
+
+/// An empty source of a follower is no sign of a mishap if its files were due.
+async fn has_expired(syncer: &SyncTree, root: &Node) -> Result<bool> {
+    let (Some(earlier), ReadEnd::Cluster(top, path)) = (&syncer.earlier, &root.from) else {
+        return Ok(false);
+    };
+    Internal(syncer.copier.source_client()).has_expired(*top, earlier.source_time()).await.about(path)
 }
 
 /// Visits the tree, and again while hard links wait.

@@ -3,7 +3,7 @@
 //! Nothing depends on this: the sync that follows compares whatever was moved, and copies what could not be. The old path of a move is
 //! looked up in the history of the destination, so the order of the moves hardly matters, and a move that was made is not made twice.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -57,6 +57,7 @@ pub(super) async fn repeat(
         old_parent: None,
         new_parent: None,
         displaced: HashMap::new(),
+        leaving: found.iter().filter_map(|one| one.from.name()).map(Bytes::copy_from_slice).collect(),
         moves: Moves { search_took: began.elapsed(), ..Moves::default() },
     };
     for one in found {
@@ -107,6 +108,8 @@ struct Mover<'a> {
     new_parent: Option<Parent>,
     /// Where the entries are that had the new name of a move.
     displaced: HashMap<InodeId, (Directory, Bytes)>,
+    /// The last names of all that was moved.
+    leaving: HashSet<Bytes>,
     moves: Moves,
 }
 
@@ -125,6 +128,11 @@ impl Mover<'_> {
             }
             match there {
                 None => drop(from.rename_to(&from_name, &parent, &name, Replace::Refuse).await?),
+                Some(other)
+                    if !other.is_directory() && !copy.is_directory() && !self.leaving.contains(&name) =>
+                {
+                    from.rename_to(&from_name, &parent, &name, Replace::File).await?;
+                }
                 // It may have a move of its own, as when logs are rotated. If not, the sync removes it.
                 Some(other) => {
                     from.exchange(&from_name, &parent, &name).await?;

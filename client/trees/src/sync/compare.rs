@@ -160,6 +160,7 @@ enum Stamp {
     Crc(u32),
     Etag(String),
     AnyEtag,
+    File(FileId),
     /// Only the size has to be the same.
     Any,
 }
@@ -198,7 +199,10 @@ impl Fingerprints {
         self.time_step = self.time_step.min(state.time_step);
         self.has_crcs |= state.crc.is_some();
         let any = self.compares_contents.then_some(Stamp::Any);
-        for stamp in [Some(Stamp::Time(state.mtime)), state.crc.map(Stamp::Crc), any].into_iter().flatten() {
+        let file = (self.mirrored == Mirrored::All).then_some(Stamp::File(state.file));
+        for stamp in
+            [Some(Stamp::Time(state.mtime)), state.crc.map(Stamp::Crc), any, file].into_iter().flatten()
+        {
             self.contents.insert(self.contents_of(name, state, &stamp));
         }
         for stamp in state.etag().into_iter().flat_map(|etag| [Stamp::Etag(etag), Stamp::AnyEtag]) {
@@ -260,6 +264,11 @@ impl Fingerprints {
     /// Whether a file of the cluster has these contents.
     pub(crate) fn has_crc(&self, name: &[u8], source: &State, crc: u32) -> bool {
         self.has(name, source, &Stamp::Crc(crc))
+    }
+
+    /// In a rollback: whether the name still leads to this version.
+    pub(crate) fn has_same_file(&self, name: &[u8], source: &State) -> bool {
+        self.has(name, source, &Stamp::File(source.file))
     }
 
     /// Whether ETags tell two files apart. A CRC-32 cannot, if the files end with their own.

@@ -65,6 +65,10 @@ pub(crate) struct Pair {
 }
 
 impl Earlier {
+    pub(crate) fn source_time(&self) -> Time {
+        self.source.time
+    }
+
     pub(crate) fn new(source: Since, destination: Since, copies: HashMap<InodeId, InodeId>) -> Earlier {
         Earlier {
             source,

@@ -13,6 +13,7 @@ use super::compare::{Difference, Fingerprints, State};
 use super::copier::Copier;
 use super::earlier::{Earlier, Known};
 use super::ends::{Item, Origin, ReadEnd, WriteEnd};
+use super::lookalike;
 use super::options::SyncOptions;
 use super::rollback;
 use crate::local::partial::is_partial;
@@ -39,6 +40,8 @@ pub(crate) struct SyncTree {
     pub(crate) in_the_way: AtomicBool,
     /// The removal is done, and what is still there stays.
     pub(crate) has_removed: AtomicBool,
+    /// A quota is full, so this walk copies nothing, and only notes the removals.
+    pub(crate) makes_room: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -164,7 +167,7 @@ impl SyncTree {
         }
         let difference = there.difference(&item.name, &item.state, None);
         if difference == Difference::Missing {
-            if self.has_to_wait(there, &item) {
+            if self.has_to_wait(there, &item) || self.makes_room.load(Relaxed) {
                 return Ok(None);
             }
             if !self.planned(SyncChange::Add, &node.path, &item.name, true)? {
@@ -213,7 +216,8 @@ impl SyncTree {
             };
             let mut difference = there.difference(&item.name, &item.state, same);
             if matches!(difference, Difference::None | Difference::Attributes)
-                && self.copier.has_wrong_links(to, there, &item, difference).await
+                && (self.copier.has_wrong_links(to, there, &item, difference).await
+                    || lookalike::differs(self, (&node.from, to), there, &item).await?)
             {
                 difference = Difference::Contents;
             }
@@ -338,6 +342,7 @@ impl Visitor for SyncTree {
                 }
                 match is_directory {
                     true => entered.children.extend(self.child(node, &to, &there, known.as_ref(), item)?),
+                    false if self.makes_room.load(Relaxed) => {}
                     false => files.push(item),
                 }
             }

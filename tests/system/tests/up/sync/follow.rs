@@ -250,3 +250,40 @@ fn snapshots_go_on_past_an_unreadable_file_and_status_tells_of_the_follower() {
     assert!(second.tree(&format!("--at {newest}")).contains_key("/data/later"));
     status_says("some files cannot be copied");
 }
+
+#[test]
+fn a_follower_fits_its_quota_and_tells_files_with_one_crc_apart() {
+    let folder = scratch();
+    let [first, second] = ["first", "second"].map(|name| Site::start(folder.path(), name));
+    let put_with_own_crc = |seed| {
+        let mut contents = bytes(2000, seed);
+        contents.extend(crc32fast::hash(&contents).to_le_bytes());
+        eggs_tests::runtime().block_on(async {
+            let client = first.up.client().await;
+            client
+                .make("/data/zipped")
+                .replace(eggs_client::Replace::File)
+                .modified(std::time::UNIX_EPOCH)
+                .file(contents.clone())
+                .await
+                .unwrap();
+        });
+        contents
+    };
+    first.change(&["mkdir /data"]);
+    second.change(&["mkdir /data", "quota set /data --bytes 500K"]);
+    put_with_own_crc(1);
+    let at = first.put("/data/dump1", 300_000);
+    let mut follower = second.follow(&first.login("site", "reader"), "--every 200ms");
+    round_after(&follower, at);
+    let zipped = put_with_own_crc(2);
+    round_after(&follower, first.put("/data/stamp", 1));
+    assert!(second.ctl.ok("cat /data/zipped").stdout == zipped);
+    follower.signal(Signal::STOP);
+    first.change(&["rm /data/dump1"]);
+    let at = first.put("/data/dump2", 300_000);
+    follower.signal(Signal::CONT);
+    round_after(&follower, at);
+    assert_eq!(second.tree(""), first.tree(""));
+    stop(&mut follower);
+}
