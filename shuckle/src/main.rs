@@ -36,7 +36,7 @@ struct Args {
     #[command(flatten)]
     founding: FoundingArgs,
     #[command(flatten)]
-    certificate: eggs_dashboard::CertificateArgs,
+    certificate: eggs_dashboard::DashboardArgs,
     /// Create a closed cluster: it answers only people and programs with a login, hosts that were invited, and the local
     /// user who runs it. Without this, it answers everybody who reaches its ports, until `eggsctl close`
     #[arg(long)]
@@ -77,6 +77,7 @@ async fn serve(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     };
     let service = Service::open(args.founding.apply(config)).await?;
     service.dashboard().use_certificate(&args.certificate).map_err(anyhow::Error::msg)?;
+    service.dashboard().serve_links(&args.certificate).await.map_err(anyhow::Error::msg)?;
     let router = service.router().merge(metrics::router(service.health()));
     match service.cluster() {
         Some(cluster) => tracing::info!(%address, %cluster, version = eggs_daemon::VERSION, "ready"),

@@ -62,7 +62,7 @@ pub struct More {
     /// The name or address at which clients and the hosts themselves reach it, and the first host's port if it is another one there.
     pub advertise: Option<(String, Option<u16>)>,
     /// The certificate that the dashboards show to browsers.
-    pub certificate: eggs_dashboard::CertificateArgs,
+    pub certificate: eggs_dashboard::DashboardArgs,
     /// Disks anywhere, in place of [`Config::disks`]. They are added to those that the cluster has, and remembered.
     pub disks: Vec<DiskPath>,
     /// Such disks that are dead: a new one is made in the place of each, if that is empty and mounted.

@@ -45,7 +45,7 @@ pub struct HostSettings {
     #[command(flatten)]
     founding: FoundingArgs,
     #[command(flatten)]
-    certificate: eggs_dashboard::CertificateArgs,
+    certificate: eggs_dashboard::DashboardArgs,
     /// A disk: its directory and its storage class, as in /disks/0:FLASH, or a bucket, as in s3://bucket/prefix:CLOUD. Can be repeated.
     /// An empty or missing directory becomes a new disk, unless the cluster remembers a disk there
     #[arg(long = "disk", value_name = "PATH:CLASS", required = true)]
@@ -98,6 +98,7 @@ impl HostSettings {
             }
         };
         shuckle.dashboard().use_certificate(&self.certificate).map_err(anyhow::Error::msg)?;
+        shuckle.dashboard().serve_links(&self.certificate).await.map_err(anyhow::Error::msg)?;
         let mut host = RunningHost::start(&parts, cluster, shuckle, listener).await?;
         tracing::info!(address = parts.advertised, %cluster, version = eggs_daemon::VERSION, "ready");
         systemd::ready();

@@ -1,12 +1,13 @@
 //! The settings of the dashboard, which every program with a registry has.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-/// The certificate that browsers get.
+/// The certificate that browsers get, and the port for links.
 #[derive(Debug, Clone, Default, Args)]
-pub struct CertificateArgs {
+pub struct DashboardArgs {
     /// A certificate for the dashboard, with its chain, as PEM. A renewed one is used within a minute
     /// [default: a self-signed one]
     #[arg(long, value_name = "FILE", requires = "dashboard_key")]
@@ -14,9 +15,12 @@ pub struct CertificateArgs {
     /// The private key of --dashboard-certificate, as PEM
     #[arg(long, value_name = "FILE", requires = "dashboard_certificate")]
     dashboard_key: Option<PathBuf>,
+    /// Also serve share links on this address and port, in plain HTTP, and nothing else. Point a tunnel or a proxy there
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) links_listen: Option<SocketAddr>,
 }
 
-impl CertificateArgs {
+impl DashboardArgs {
     pub(crate) fn files(&self) -> Option<(&Path, &Path)> {
         self.dashboard_certificate.as_deref().zip(self.dashboard_key.as_deref())
     }
@@ -26,12 +30,12 @@ impl CertificateArgs {
     /// # Errors
     /// The working directory of this process is unknown.
     pub fn to_flags(&self) -> std::io::Result<Vec<std::ffi::OsString>> {
-        let Some((certificate, key)) = self.files() else { return Ok(Vec::new()) };
-        Ok(vec![
-            "--dashboard-certificate".into(),
-            std::path::absolute(certificate)?.into(),
-            "--dashboard-key".into(),
-            std::path::absolute(key)?.into(),
-        ])
+        let mut flags =
+            Vec::from_iter(self.links_listen.map(|address| format!("--links-listen={address}").into()));
+        if let Some((certificate, key)) = self.files() {
+            flags.extend(["--dashboard-certificate".into(), std::path::absolute(certificate)?.into()]);
+            flags.extend(["--dashboard-key".into(), std::path::absolute(key)?.into()]);
+        }
+        Ok(flags)
     }
 }

@@ -33,20 +33,20 @@ mod text;
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::http::HeaderMap;
 use axum::middleware::from_fn_with_state;
-use eggs_daemon::server::{Pages, SHARE_LINKS};
-use eggs_daemon::{BoxFuture, Secret};
+use eggs_daemon::server::{self, Pages, SHARE_LINKS};
+use eggs_daemon::{BoxFuture, CancellationToken, Secret};
 use eggs_proto::access::{self, Role};
 use eggs_proto::{ClusterId, pb};
 use eggs_wire::BrowserCertificate;
 use tokio_util::task::AbortOnDropHandle;
 
-pub use crate::args::CertificateArgs;
+pub use crate::args::DashboardArgs;
 use crate::clients::Clients;
 use crate::passes::Passes;
 use crate::sessions::Sessions;
@@ -69,6 +69,8 @@ pub trait Registry: fmt::Debug + Send + Sync + 'static {
 #[derive(Debug, Clone)]
 pub struct Dashboard {
     state: Arc<Shared>,
+    /// It ends with the last clone.
+    port_of_links: Arc<OnceLock<AbortOnDropHandle<()>>>,
 }
 
 #[derive(Debug)]
@@ -101,21 +103,35 @@ impl Dashboard {
             api: api::Resources::default(),
             _sweeping: AbortOnDropHandle::new(tokio::spawn(sweep(Weak::clone(state)))),
         });
-        Dashboard { state }
+        Dashboard { state, port_of_links: Arc::default() }
     }
 
     /// Shows browsers the operator's certificate, if `args` name one.
     ///
     /// # Errors
     /// For people: its files cannot be used.
-    pub fn use_certificate(&self, args: &CertificateArgs) -> Result<(), String> {
+    pub fn use_certificate(&self, args: &DashboardArgs) -> Result<(), String> {
         args.files().map_or(Ok(()), |(chain, key)| self.state.certificate.use_files(chain, key))
+    }
+
+    /// Opens the port that serves only share links, if `args` name one. It knows no users, so no visitor can pass for the local one.
+    ///
+    /// # Errors
+    /// For people: the address cannot be used.
+    pub async fn serve_links(&self, args: &DashboardArgs) -> Result<(), String> {
+        let Some(address) = args.links_listen else { return Ok(()) };
+        let listener = server::bind(address).await.map_err(|error| error.to_string())?;
+        let routes =
+            page::router_of(|path| shared::ASSETS.contains(&path)).merge(shared::router(&self.state));
+        let serving = tokio::spawn(server::serve(listener, routes, CancellationToken::new()));
+        let _ = self.port_of_links.set(AbortOnDropHandle::new(serving));
+        Ok(())
     }
 
     /// The page and the API, to be merged with the other routes of the port. The port also needs the
     /// dashboard as its [`Pages`].
     pub fn router(&self) -> Router {
-        page::router().nest("/api/v1", api::router(&self.state)).merge(shared::router(&self.state))
+        page::router_of(|_| true).nest("/api/v1", api::router(&self.state)).merge(shared::router(&self.state))
     }
 
     /// Has other routes of the port see the present rights of a browser's user.

@@ -23,8 +23,9 @@ pub(crate) fn is_file(path: &str) -> bool {
     FILES.iter().any(|(served, ..)| *served == path)
 }
 
-pub(crate) fn router() -> Router {
-    FILES.into_iter().fold(Router::new(), |router, (path, kind, text)| {
+/// Serves the files whose paths are `wanted`.
+pub(crate) fn router_of(wanted: fn(&str) -> bool) -> Router {
+    FILES.into_iter().filter(|(path, ..)| wanted(path)).fold(Router::new(), |router, (path, kind, text)| {
         let headers = [
             (header::CONTENT_TYPE, kind),
             // A page of the last version must not use the API of the next one.

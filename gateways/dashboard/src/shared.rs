@@ -26,6 +26,8 @@ use crate::api;
 use crate::clients::Clients;
 use crate::error::{Code, Error, Result};
 
+/// The files of the dashboard that the page of a link needs.
+pub(crate) const ASSETS: [&str; 2] = ["/assets/egg.svg", "/assets/shared.css"];
 /// Requests that wait for the beginning of their answer. Everybody can send them.
 const REQUESTS_MAX: usize = 256;
 /// A download asks this often whether its link still works.

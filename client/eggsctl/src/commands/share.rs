@@ -34,8 +34,8 @@ pub struct Share {
     lasts: Duration,
     #[command(flatten)]
     at: AtArg,
-    /// The address at which others reach the dashboard [default: that of a host of the registry]
-    #[arg(long, value_name = "HOST:PORT", value_parser = eggs_daemon::args::advertised_address)]
+    /// The address at which others reach the dashboard, or the URL of the port for links, as in https://files.example.org [default: that of a host of the registry]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     address: Option<String>,
     #[command(flatten)]
     json: JsonFlag,
@@ -56,6 +56,18 @@ enum ShareCommand {
         #[arg(value_name = "ID")]
         id: String,
     },
+}
+
+fn is_url(address: &str) -> bool {
+    address.starts_with("http://") || address.starts_with("https://")
+}
+
+fn address(text: &str) -> Result<String, String> {
+    if is_url(text) {
+        Ok(text.trim_end_matches('/').to_owned())
+    } else {
+        eggs_daemon::args::advertised_address(text)
+    }
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {
@@ -85,7 +97,8 @@ impl Share {
         let at = self.at.time(client, std::slice::from_ref(path)).await?;
         let options = ShareOptions::default().lifetime(self.lasts).at(at);
         let NewShareLink { link, route, kept_until, .. } = client.share(path, options).await.about(path)?;
-        let url = format!("https://{address}{route}");
+        let url =
+            if is_url(&address) { format!("{address}{route}") } else { format!("https://{address}{route}") };
         if let Some(until) = kept_until {
             warn(&format!(
                 "history may end before the link does, from {}: make a snapshot with the same --at, and share that",
@@ -104,9 +117,9 @@ impl Share {
             local(link.expires_at),
             link.id
         ));
-        if eggs_proto::address::is_local(&address) {
+        if !is_url(&address) && eggs_proto::address::is_local(&address) {
             warn(
-                "only this machine reaches that address. Run a tunnel to it as another user than the cluster's, or its visitors become admins",
+                "only this machine reaches that address. Never point a tunnel at it, whose visitors would be admins: start the cluster with --links-listen, and use that port",
             );
         }
         Ok(())

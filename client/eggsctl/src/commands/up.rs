@@ -102,7 +102,7 @@ pub struct Up {
     index: IndexArgs,
 
     #[command(flatten)]
-    certificate: eggs_dashboard::CertificateArgs,
+    certificate: eggs_dashboard::DashboardArgs,
 
     /// Also serve S3, on this address and port; `eggsctl s3 key add` makes access keys
     #[arg(long, value_name = "ADDR:PORT", num_args = 0..=1, default_missing_value = eggs_s3::args::DEFAULT_LISTEN, value_parser = eggs_daemon::args::listen_address, help_heading = "S3")]

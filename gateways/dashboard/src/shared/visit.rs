@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_client::{Entry, ListOptions, Resolved, View};
+use eggs_proto::names::UPLOADS;
 use eggs_proto::{InodeId, Time, pb};
 
 use crate::Shared;
@@ -88,7 +89,7 @@ impl Visit {
     async fn child(&self, directory: InodeId, name: &[u8]) -> Result<InodeId> {
         let directory = self.view.client().names_in(directory, String::new())?;
         let Resolved { inode, metadata, .. } = directory.at(self.view.time()).lookup(name).await?;
-        if inode.is_symlink() || metadata.special_file().is_some() {
+        if name == UPLOADS.as_bytes() || inode.is_symlink() || metadata.special_file().is_some() {
             return Err(missing());
         }
         if inode.is_file() && metadata.size == 0 && self.view.time().is_unset() {
@@ -106,7 +107,10 @@ impl Visit {
         while entries.len() < PAGE_NAMES
             && let Some(more) = listing.next_page().await?
         {
-            entries.extend(more.into_iter().filter(|entry| !listing.is_placeholder(entry.target)));
+            entries.extend(
+                more.into_iter()
+                    .filter(|entry| !listing.is_placeholder(entry.target) && entry.name != UPLOADS),
+            );
         }
         listing.check_whole()?;
         let next = entries.last().filter(|_| !listing.has_ended()).map(|last| last.name.clone());
