@@ -1244,10 +1244,11 @@ components:
         to: {$ref: '#/components/schemas/Path', description: The whole new path.}
     Moved:
       type: object
-      required: [moved, refused]
+      required: [moved, refused, notes]
       properties:
         moved: {type: integer}
         refused: {type: array, items: {$ref: '#/components/schemas/RefusedMove'}}
+        notes: {type: array, items: {type: string}, description: 'For people: the expiry and the share links that the files have come under.'}
     RefusedMove:
       type: object
       required: [path, error, code]

@@ -14,6 +14,7 @@ mod context;
 mod copies;
 mod destination;
 mod differences;
+mod exposure;
 mod failure;
 mod global;
 mod interrupt;

@@ -6,6 +6,7 @@ use eggs_proto::Time;
 
 use crate::context::{Context, failure};
 use crate::destination::{inside, into_directory, split};
+use crate::exposure;
 use crate::failure::{Failure, Outcome};
 use eggs_trees::{About, ClusterPath, Trees, glob};
 
@@ -38,20 +39,33 @@ impl Mv {
         let (sources, destination) = split(&self.paths)?;
         let client = context.client().await?;
         if self.exchange {
-            return exchange(client, sources, destination).await;
+            return exchange((context, client), sources, destination).await;
         }
         let sources =
             if self.glob { glob::expand(&client.at(Time::ZERO), sources).await? } else { sources.to_vec() };
         let into = into_directory(client, sources.len(), destination, self.no_target_directory).await?;
         let replace = if self.no_clobber { Replace::Refuse } else { Replace::File };
+        let mut noted = None;
         for source in &sources {
-            context.out.note(move_one((context, client), source, destination, into, replace).await)?;
+            // The files of one directory would all get the same notes.
+            let is_new = noted != Some(source.parent()) || is_directory_itself(client, source).await;
+            let before = if is_new { Some(exposure::of(client, source).await) } else { None };
+            let moved = move_one((context, client), source, destination, into, replace).await;
+            if let Some((to, before)) = moved.as_ref().ok().zip(before) {
+                exposure::note(&context.out, client, to, &before).await;
+                noted = Some(source.parent());
+            }
+            context.out.note(moved.map(drop))?;
         }
         Ok(())
     }
 }
 
-async fn exchange(client: &Client, sources: &[ClusterPath], destination: &ClusterPath) -> Outcome {
+async fn exchange(
+    (context, client): (&Context, &Client),
+    sources: &[ClusterPath],
+    destination: &ClusterPath,
+) -> Outcome {
     let [source] = sources else {
         return Err(Failure::Usage("--exchange takes two paths".to_owned()));
     };
@@ -63,17 +77,22 @@ async fn exchange(client: &Client, sources: &[ClusterPath], destination: &Cluste
             return Err(Failure::refused(format!("{path}/"), "not a directory"));
         }
     }
+    let (one, other) = tokio::join!(exposure::of(client, source), exposure::of(client, destination));
     let exchanged = client.exchange(source.as_bytes(), destination.as_bytes()).await;
-    exchanged.map_err(|error| failure(source, error))
+    exchanged.map_err(|error| failure(source, error))?;
+    exposure::note(&context.out, client, destination, &one).await;
+    exposure::note(&context.out, client, source, &other).await;
+    Ok(())
 }
 
+/// Returns the new path.
 async fn move_one(
     (context, client): (&Context, &Client),
     source: &ClusterPath,
     destination: &ClusterPath,
     into: bool,
     replace: Replace,
-) -> Outcome {
+) -> Outcome<ClusterPath> {
     let to = if into { inside(source, destination)? } else { destination.clone() };
     if source == &to || is_link_to(client, source, &to).await {
         return Err(Failure::refused(source, "source and destination are the same file"));
@@ -83,10 +102,15 @@ async fn move_one(
         return Err(Failure::refused(format!("{destination}/"), "not a directory"));
     }
     let moved = client.rename(source.as_bytes(), to.as_bytes(), replace).await;
-    let Err(error) = moved else { return Ok(()) };
+    let Err(error) = moved else { return Ok(to) };
     if error.is_other_area() {
         context.out.remark(format_args!("{source}: copying, because {to} is in another area"));
-        return Ok(Trees::new(client).move_across(source, &to, replace).await?);
+        let is_versioned = client.directory(source).await.is_ok_and(|found| found.versioned().is_some());
+        Trees::new(client).move_across(source, &to, replace).await?;
+        if is_versioned {
+            context.out.remark(format_args!("note: its old versions stay in the history of {source}"));
+        }
+        return Ok(to);
     }
     Err(match error.refusal() {
         // A file is replaced by a file, not by a directory.

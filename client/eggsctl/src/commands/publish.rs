@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use crate::args::JsonFlag;
 use crate::context::{Context, failure};
+use crate::exposure;
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, json_time};
 
@@ -19,9 +20,9 @@ use crate::output::{JsonPath, json_time};
 /// The command prints a permanent path, which leads to the new tree, whatever is published later.
 ///
 /// What is set on a directory stays at its path: quota, policies, grants, snapshots, exports, access keys and keys. A policy
-/// that the new directory has itself wins. The old tree is removed under the
-/// name STAGING.replaced-by-publish, and can be restored. Under the policy versioning, an old file becomes a version of DST
-/// instead. If there is no DST yet, STAGING is moved there.
+/// that the new directory has itself wins, but a shorter expire is refused. The old tree is removed under the
+/// name STAGING.replaced-by-publish, and can be restored. Under the policy versioning, the old files stay versions
+/// of their keys. If there is no DST yet, STAGING is moved there.
 ///
 /// The exit code is 0 only if what was at STAGING has been published. If the command was interrupted, run it again: it
 /// removes what is left of the old tree, and if STAGING is gone, it says since when DST has been there.
@@ -63,9 +64,12 @@ struct JsonDropped {
 impl Publish {
     pub async fn run(self, context: &Context) -> Outcome {
         let destination = &self.destination;
+        let client = context.client().await?;
+        let before = exposure::of(client, &self.staging).await;
         let published = context.trees().await?.publish(&self.staging, destination).await;
         let Published { publication, fixed_path, .. } = published.map_err(|error| self.refusal(error))?;
         self.print(context, &publication, &fixed_path)?;
+        exposure::note(&context.out, client, destination, &before).await;
         let Some(error) = publication.not_removed else { return Ok(()) };
         let what = "is published, but the old one could not be removed";
         context.out.remark(format_args!("{destination}: {what}"));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, ValueEnum};
+use eggs_client::internal::Internal;
 use eggs_trees::{ClusterPath, ErrorKind, Moment, Progress, PurgeOnly, PurgeOptions, Purged, times};
 use serde::Serialize;
 
@@ -131,6 +132,10 @@ impl Purge {
             })?;
         } else if self.yes {
             context.out.line(format_args!("{}: {words}", self.path))?;
+        }
+        if self.break_locks && self.yes && files > 0 && error.is_none() {
+            context.out.flush()?;
+            Internal(client).lower_last_lock().await?;
         }
         match error {
             // Without --yes, the rest was counted although some entries would stay.

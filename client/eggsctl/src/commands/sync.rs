@@ -42,7 +42,8 @@ const SOURCE_CLOSE_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug, Args)]
 pub struct Sync {
     /// Remove what SRC does not have, after everything was copied. Nothing is removed if a part of SRC could not be
-    /// read or copied, or if SRC is empty. Devices that only root can make do not count
+    /// read or copied, or if SRC is empty. Devices that only root can make do not count. A rollback or a follower
+    /// removes first if a quota has no room for both
     #[arg(long)]
     delete: bool,
     /// Compare checksums of files of the same size, not their modification times

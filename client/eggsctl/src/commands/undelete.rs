@@ -1,12 +1,14 @@
 //! `undelete`: restores what was deleted, one name or a whole tree.
 
 use clap::Args;
+use eggs_client::internal::Exposure;
 use eggs_proto::InodeId;
 use eggs_trees::{ClusterPath, Event, Progress, UndeleteOptions, Undeleted, UndeletedContents, times};
 use serde::Serialize;
 
 use crate::args::{AtArg, JsonFlag};
 use crate::context::Context;
+use crate::exposure;
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, Out, counts, json_time};
 use crate::progress;
@@ -98,6 +100,15 @@ impl Undelete {
             .dry_run(dry_run);
         let result = progress::beside(&progress, trees.undelete(&self.path, &options)).await;
         let undeleted = *result.as_ref().unwrap_or_else(|failed| failed.summary());
+        if result.is_ok() && !dry_run {
+            exposure::note(
+                &context.out,
+                trees.client(),
+                self.to.as_ref().unwrap_or(&self.path),
+                &Exposure::default(),
+            )
+            .await;
+        }
         context.out.note(result).and(self.print(&context.out, &undeleted))
     }
 

@@ -1,10 +1,12 @@
 //! Changes of names: new directories, moving, deleting, and restoring. What they remove or replace stays in the past.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
 use axum::routing::{delete, post};
+use eggs_client::internal::Internal;
 use eggs_client::{Client, Replace};
 use eggs_daemon::Secret;
 use eggs_proto::Time;
@@ -142,9 +144,13 @@ async fn move_all(
     let work = async move {
         let caller = caller;
         let mut refused = Vec::new();
+        let mut notes = BTreeSet::new();
         for Move { from, to } in &moves {
+            let before = Internal(&caller.client).exposure(from.0.as_bytes()).await;
             match move_one(&caller.client, &from.0, &to.0).await {
-                Ok(()) => {}
+                Ok(()) => {
+                    notes.extend(Internal(&caller.client).exposure_notes(to.0.as_bytes(), &before).await);
+                }
                 // Each further move would wait as long.
                 Err(error) if error.code == Code::Unavailable => return Err(error),
                 Err(error) => {
@@ -152,7 +158,7 @@ async fn move_all(
                 }
             }
         }
-        Ok(Json(json!({ "moved": moves.len() - refused.len(), "refused": refused })))
+        Ok(Json(json!({ "moved": moves.len() - refused.len(), "refused": refused, "notes": notes })))
     };
     state.api.trees.finish(sender, work).await
 }

@@ -114,8 +114,10 @@ function Remove({ targets, onDone, onClose }: Props) {
   );
 }
 
-async function move(moves: { from: string; to: string }[]) {
-  const { refused } = await send("post", "/files/move", { body: { moves } });
+/** Adds to `said` what the user should know about the new place. */
+async function move(moves: { from: string; to: string }[], said: Set<string>) {
+  const { refused, notes } = await send("post", "/files/move", { body: { moves } });
+  for (const note of notes) said.add(` Note: ${note}.`);
   const taken = (from: string) => `there is already something named ${nameOf(moves.find((move) => move.from === from)?.to ?? from)}`;
   return refused.map(({ path, error, code }) => ({ path, error: code === "exists" ? taken(path) : error }));
 }
@@ -131,10 +133,11 @@ function Rename({ first, onDone, onClose }: Props) {
   const rename = async (field: (name: string) => string) => {
     const name = field("name");
     if (name === old) return "";
-    const [refused] = await move([{ from: first.path, to: child(parent(first.path), name) }]);
+    const said = new Set<string>();
+    const [refused] = await move([{ from: first.path, to: child(parent(first.path), name) }], said);
     if (refused) throw new Failure(refused.error, "refused");
     onDone();
-    return `Renamed ${old} to ${name}.`;
+    return `Renamed ${old} to ${name}.${[...said].join("")}`;
   };
   return (
     <Ask title={`Rename ${old}`} verb="Rename" act={rename} onClose={onClose}>
@@ -153,9 +156,10 @@ function Move({ targets, first, onDone, onClose }: Props) {
   const act = async () => {
     if (to === from) throw new Failure("choose another directory first", "invalid");
     const moveOf = ({ path }: Target) => ({ from: path, to: child(to, "") + lastName(path) });
-    await work((some) => move(some.map(moveOf)));
+    const said = new Set<string>();
+    await work((some) => move(some.map(moveOf), said));
     onDone();
-    return `Moved ${inWords(targets)} to ${pathText(to)}.`;
+    return `Moved ${inWords(targets)} to ${pathText(to)}.${[...said].join("")}`;
   };
   return (
     <Ask title={`Move ${inWords(targets)}`} verb="Move here" act={act} onClose={onClose}>
