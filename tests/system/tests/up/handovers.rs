@@ -3,13 +3,14 @@
 //! The table of all settings is in `tests/system`.
 
 use std::path::Path;
+use std::task::Poll;
 use std::time::Duration;
 
 use eggs_client::upkeep::Handover;
 use eggs_client::{Client, ClusterSecret, KeyChange, Options};
 use eggs_daemon::Secret;
-use eggs_proto::limits::LEVEL_NEEDS;
-use eggs_tests::{Ctl, TOO_LONG, Up, runtime, scratch, until, until_level, write_private};
+use eggs_proto::limits::{LEVEL_DRIVES, LEVEL_NEEDS};
+use eggs_tests::{Ctl, TOO_LONG, Up, runtime, scratch, sized, until, until_level, write_private};
 
 const DENIED: &str = "permission denied";
 
@@ -231,4 +232,91 @@ fn a_handover_gives_its_user_no_more_rights() {
     ctl.refused("undelete -r --replace /next.replaced-by-publish --to /q/site", &["would end the grants"]);
     ctl.assert_clean();
     up.stop();
+}
+
+/// Runs `work` until it has waited `times` times, which is about once for each request, and drops it as a kill would. Returns whether it has ended.
+async fn stopped_after(mut times: usize, work: impl Future) -> bool {
+    let mut work = Box::pin(work);
+    std::future::poll_fn(|context| match work.as_mut().poll(context) {
+        Poll::Ready(_) => Poll::Ready(true),
+        Poll::Pending => times.checked_sub(1).map_or(Poll::Ready(false), |left| {
+            times = left;
+            Poll::Pending
+        }),
+    })
+    .await
+}
+
+/// The steps of the janitor, for a tree without grants.
+async fn as_janitor(client: &Client, request: eggs_proto::pb::Handover) {
+    let mut handover = Handover::plan(client, request).await.unwrap();
+    handover.report_running().await.unwrap();
+    handover.copy().await.unwrap();
+    handover.protect().await.unwrap();
+    handover.switch().await.unwrap();
+    handover.finish().await.unwrap();
+}
+
+#[test]
+fn settings_hold_wherever_a_handover_is_stopped() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let up = Up::start_with(&data, &["--no-janitor"]);
+    let runtime = runtime();
+    let client = runtime.block_on(with_secret(&up));
+    runtime.block_on(until_level(&client, LEVEL_DRIVES));
+    let writer = user(&up, folder.path(), "walt", "writer");
+    let mut sites = Vec::new();
+    let mut prepare = |site: &str, more: &[&str]| {
+        let lines =
+            ["mkdir -p @/d @.next/d/new", "quota set @/d --files 9", "policy set @/d keep=90d versioning=on"];
+        lines
+            .iter()
+            .chain(more)
+            .for_each(|line| drop(up.ctl().run(line.replace('@', site).split(' ')).code(0)));
+        sites.push((site.to_owned(), runtime.block_on(settings(&client, site))));
+    };
+    for stop in (0..).step_by(sized("EGGS_TEST_STRIDE", 3) as usize) {
+        let site = format!("/by-client{stop}");
+        prepare(&site, &[]);
+        runtime.block_on(stopped_after(stop, client.publish(format!("{site}.next"), &site)));
+        if up.ctl().names(&format!("{site}/d")) == ["new"] {
+            break;
+        }
+    }
+    for (earlier, stop) in (0..).step_by(sized("EGGS_TEST_STRIDE", 3) as usize).enumerate() {
+        let site = format!("/by-janitor{stop}");
+        prepare(
+            &site,
+            &["snapshot create s @/d", "key put @/d/k 1", "share @/d", "s3 key add walt --root @/d"],
+        );
+        let mut publish = writer.command(["publish", &format!("{site}.next"), &site]).spawn().unwrap();
+        let filed = || runtime.block_on(Handover::unfinished(&client)).unwrap().get(earlier).cloned();
+        let request = until("the request is filed", TOO_LONG, filed);
+        publish.kill().and_then(|()| publish.wait()).unwrap();
+        if runtime.block_on(stopped_after(stop, as_janitor(&client, request))) {
+            break;
+        }
+    }
+    up.kill();
+    let up = Up::start(&data);
+    let client = runtime.block_on(with_secret(&up));
+    until("all are done", TOO_LONG, || {
+        runtime.block_on(Handover::unfinished(&client)).unwrap().is_empty().then_some(())
+    });
+    let again = |(site, _): &(String, _)| {
+        up.ctl().command(["publish", &format!("{site}.next"), site]).spawn().unwrap()
+    };
+    Vec::from_iter(sites.iter().map(again)).iter_mut().for_each(|publish| drop(publish.wait()));
+    for (site, before) in sites {
+        assert_eq!(up.ctl().names(&format!("{site}/d")), ["new"], "{site}");
+        assert_eq!(runtime.block_on(settings(&client, &site)), before, "{site}");
+    }
+}
+
+/// The kinds of settings on the directory `d` of a site, and its retention.
+async fn settings(client: &Client, site: &str) -> String {
+    let found = client.stat(format!("{site}/d")).await.unwrap();
+    let own = found.policies.and_then(|own| own.retention).unwrap_or_default();
+    format!("{:?} {:?} {:?}", client.settings_of(found.inode).await.unwrap(), own.kept, own.versioning)
 }
