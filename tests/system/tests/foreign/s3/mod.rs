@@ -11,6 +11,7 @@ mod compat;
 mod crowd;
 mod doors;
 mod guard;
+mod model;
 mod programs;
 mod sdk;
 mod suites;
