@@ -9,6 +9,8 @@ use crate::{pb, policy, retention, totals};
 
 /// The most directories in one request about settings.
 pub const DIRECTORIES_MAX: usize = 4096;
+/// As the id of `ListHandovers`, it only asks whether a janitor works.
+pub const NO_HANDOVER: u64 = u64::MAX;
 
 /// A kind of thing that is set on a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

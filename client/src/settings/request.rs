@@ -11,14 +11,14 @@ use eggs_proto::access::Role;
 use eggs_proto::limits::PATH_BYTES_MAX;
 use eggs_proto::pb::HandoverState::{HandoverDone, HandoverRunning, HandoverWaiting};
 use eggs_proto::pb::change_handover::Change;
-use eggs_proto::settings::{DIRECTORIES_MAX, Setting};
+use eggs_proto::settings::{DIRECTORIES_MAX, NO_HANDOVER, Setting};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 use futures_util::future::BoxFuture;
 
 use super::handover::{Handover, Pair};
 use super::policies::Policy;
 use crate::Client;
-use crate::error::{ClientError, Refusal, Result};
+use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::internal::Internal;
 use crate::names::locked_keys::{check_may_replace, has_object_lock, refusal};
 use crate::names::path::Path;
@@ -202,13 +202,9 @@ impl Client {
     async fn has_janitor(&self) -> Result<bool> {
         let began = Instant::now();
         while began.elapsed() < JANITOR_TIMEOUT {
-            // No request has this id.
-            if self
-                .shared
-                .ask_registry(pb::ListHandovers { id: u64::MAX, ..Default::default() })
-                .await?
-                .has_janitor
-            {
+            let asked = pb::ListHandovers { id: NO_HANDOVER, ..Default::default() };
+            // A registry of 0.4.0 does not know this question.
+            if if_found(self.shared.ask_registry(asked).await)?.is_none_or(|list| list.has_janitor) {
                 return Ok(true);
             }
             tokio::time::sleep(POLL).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::limits::{LEVEL_NEEDS, PATH_BYTES_MAX};
-use eggs_proto::settings::DIRECTORIES_MAX;
+use eggs_proto::settings::{DIRECTORIES_MAX, NO_HANDOVER};
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::HandoverState::{HandoverDone, HandoverRunning, HandoverWaiting};
 use pb::change_handover::Change;
@@ -83,6 +83,7 @@ impl Health {
     ) -> Result<Step, Stop> {
         let handovers = match op.id {
             0 => unfinished(view)?,
+            NO_HANDOVER => Vec::new(),
             id => vec![find(view, id, Some(&op.user))?],
         };
         let has_janitor = self.janitors.info(now).is_some_and(|janitor| janitor.alive);
