@@ -123,6 +123,9 @@ pub struct Record {
     /// Of a part that borrows its bytes: the file, and where they begin in it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<(u64, u64)>,
+    /// Of a copied part: its object must not get the readers of a new key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_private: bool,
     /// Of an upload: its key. Its `sum` has the kind of checksum in place of a value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,

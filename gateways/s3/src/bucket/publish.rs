@@ -26,23 +26,8 @@ pub struct Place {
     expected: InodeId,
     /// The file that is replaced, or else the directory. `None`: a file is in the way, and the directory must be looked up.
     inherits_from: Option<Metadata>,
-    /// The file that is copied, if not everybody may read it.
-    private_source: Option<Box<Permissions>>,
-}
-
-impl Place {
-    pub fn protect_as(&mut self, source: &Metadata) {
-        self.private_source = (source.mode & 0o004 == 0).then(|| Box::new(source.permissions()));
-    }
-
-    /// Whether a new key would have readers that the source lacks. It has none if it inherits the same group and ACL, and no wider mode.
-    fn would_widen(&self, uid: u32, gid: u32, umask: u32) -> bool {
-        let Some(source) = &self.private_source else { return false };
-        let Some(above) = &self.inherits_from else { return true };
-        let new = above.permissions().of_new(uid, Creation::asked(InodeType::File, None, umask, gid));
-        let acl = |of: &Permissions| of.xattrs.iter().find(|(name, _)| name == acl::ACCESS).cloned();
-        new.mode & !source.mode & 0o044 != 0 || new.gid != source.gid || acl(&new) != acl(source)
-    }
+    /// Only its owner may read the new file.
+    pub is_private: bool,
 }
 
 /// A new object, and where it is.
@@ -75,7 +60,7 @@ impl Bucket {
                     replace,
                     expected: object.metadata.inode,
                     inherits_from: Some(object.metadata),
-                    private_source: None,
+                    is_private: false,
                 });
             }
             replace = Replace::Refuse;
@@ -104,14 +89,28 @@ impl Bucket {
             replace,
             expected,
             inherits_from,
-            private_source: None,
+            is_private: false,
         })
+    }
+
+    /// Whether a copy would have readers that its source lacks. It has none if it inherits the same group and ACL, and no wider mode.
+    pub fn would_widen(&self, place: &Place, source: &Metadata) -> bool {
+        if source.mode & 0o004 != 0 {
+            return false;
+        }
+        let Some(above) = &place.inherits_from else { return true };
+        let key = &self.caller.key.key;
+        let new =
+            above.permissions().of_new(key.uid, Creation::asked(InodeType::File, None, key.umask, key.gid));
+        let acl = |of: &Permissions| of.xattrs.iter().find(|(name, _)| name == acl::ACCESS).cloned();
+        new.mode & !source.mode & 0o044 != 0
+            || new.gid != source.gid
+            || acl(&new) != acl(&source.permissions())
     }
 
     pub async fn writer(&self, place: &Place, size: u64) -> S3Result<FileWriter> {
         let new = self.make_inheriting(&place.directory, &place.name, place.inherits_from.clone());
-        let key = &self.caller.key.key;
-        let new = if place.would_widen(key.uid, key.gid, key.umask) { new.mode(0o600) } else { new };
+        let new = if place.is_private { new.mode(0o600) } else { new };
         let mut writer = new.size_hint(size).writer().await.s3()?;
         writer.may_move();
         Ok(writer)
@@ -166,7 +165,7 @@ impl Bucket {
         place.is_complete &= place.replace != Replace::Refuse;
         for _ in 0..TRIES_MAX {
             if !place.is_complete {
-                place = self.place(key, conditions, true).await?;
+                place = Box::pin(self.place(key, conditions, true)).await?;
                 // Its directory went with its last object, and the new one is on another shard. SDKs send the
                 // request again.
                 if !writer.move_to(&place.directory, &place.name).s3()? {

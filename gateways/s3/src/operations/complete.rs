@@ -92,12 +92,14 @@ async fn complete_once(
     call.for_xml.take_if(|_| !borrows);
     let (reserved, span_limit) = copy::reserve(call, &place.directory, borrows, record.of.0).await?;
     let is_quick = borrows || record.of.0 <= SILENT_COPY_BYTES_MAX;
+    let is_private = parts.iter().any(|part| part.record.is_private);
     let call = call.clone();
     let key_text = input.key.clone();
     let work = Box::pin(async move {
         let _reserved = reserved;
         let conditions = call.conditions("");
-        let place = if place.is_complete { place } else { bucket.place(&key, &conditions, true).await? };
+        let mut place = if place.is_complete { place } else { bucket.place(&key, &conditions, true).await? };
+        place.is_private = is_private;
         let written = async {
             let ranges = if borrows { grouped(&bucket, &upload, ranges).await? } else { ranges };
             let mut writer = bucket.writer(&place, record.of.0).await?;

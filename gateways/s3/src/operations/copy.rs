@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use eggs_client::{Directory, FileReader, PieceLimits};
+use eggs_s3_core::conditions::Conditions;
 use eggs_s3_core::key::Key;
 use eggs_s3_core::parts;
 use eggs_s3_core::record::{self, Algorithm, Record, TAGS, Xattrs};
@@ -190,9 +191,7 @@ async fn write(
     let size = source.map_or(0, FileReader::size);
     let conditions = call.conditions("");
     let mut place = bucket.place(key, &conditions, true).await?;
-    if let Some(source) = source {
-        place.protect_as(source.metadata());
-    }
+    place.is_private = source.is_some_and(|source| bucket.would_widen(&place, source.metadata()));
     let mut asked = None;
     let mut reserved = None;
     let written = async {
@@ -252,7 +251,10 @@ pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<Uploa
     let mut origin = Hasher::new(None);
     origin.update(format!("{} {range:?}", object.metadata.inode).as_bytes());
     let source = borrows.then_some((object.metadata.inode.0, range.start));
-    let record = Record { of, etag: origin.finish().etag(), sum, source, ..Record::default() };
+    let key = Key::parse(&input.key).s3()?;
+    let place = Box::pin(bucket.place(&key, &Conditions::default(), false)).await?;
+    let is_private = bucket.would_widen(&place, &object.metadata);
+    let record = Record { of, etag: origin.finish().etag(), sum, source, is_private, ..Record::default() };
     put::publish_part(writer, &record).await?;
     let e_tag = Some(ETag::Strong(record.etag));
     let now = Some(SystemTime::now().into());
