@@ -129,6 +129,18 @@ pub fn current(name: &[u8], stored: &Bytes, mode: u32) -> Bytes {
     acl.map_or_else(|| stored.clone(), |acl| acl.encode_with(mode))
 }
 
+/// The access ACL `stored` without the users and groups that the default ACL of `today` no longer names. Entries that deny something stay.
+pub fn without_revoked(stored: &[u8], mode: u32, today: Option<&[u8]>) -> Option<Bytes> {
+    let today = today.and_then(Acl::parse).map(|acl| acl.0).unwrap_or_default();
+    let of_unnamed = (mode >> 3 | mode) as u16 & 0o5;
+    let mut acl = Acl::parse(stored)?;
+    acl.0.retain(|entry| {
+        let is_grant = [NAMED_USER, NAMED_GROUP].contains(&entry.tag) && of_unnamed & !entry.rights == 0;
+        !is_grant || today.iter().any(|named| named.tag == entry.tag && named.id == entry.id)
+    });
+    Some(acl.encode_with(mode))
+}
+
 /// The mode for a copy that cannot have the access ACL `stored`. It gives no user a right that the ACL denied.
 pub fn mode_without(stored: &[u8], mode: u32) -> u32 {
     let entries = Acl::parse(stored).filter(Acl::is_extended).map(|acl| acl.0).unwrap_or_default();

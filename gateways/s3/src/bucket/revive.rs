@@ -67,6 +67,10 @@ impl Bucket {
         }
         if is_outdated {
             let mut changes = AttributeChanges::default();
+            let access = metadata.xattrs.iter().find(|(name, _)| name == acl::ACCESS);
+            let access =
+                access.and_then(|(_, was)| acl::without_revoked(was, metadata.mode, passed_on.as_deref()));
+            changes.set_xattrs.extend(access.map(|value| (acl::ACCESS.into(), value)));
             match passed_on {
                 Some(value) => changes.set_xattrs.push((acl::DEFAULT.into(), value)),
                 None => changes.remove_xattrs.push(acl::DEFAULT.into()),
