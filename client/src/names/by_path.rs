@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use crate::connection::call::UPGRADE_TIMEOUT;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::listing::Listing;
+use crate::names::locked_keys::has_object_lock;
 use crate::names::path::Path;
 use crate::names::walk::{Start, Walked, Want};
 use crate::types::{
@@ -294,6 +295,9 @@ impl Client {
             loop {
                 let walked = self.walk(start, path.clone(), Want::default(), what).await?;
                 check_directory(walked.inode, &what)?;
+                if has_object_lock(&walked.policies) {
+                    self.check_may_remove(walked.inode, what).await?;
+                }
                 let (parent, name, target) = (walked.directory.0, name.clone(), walked.inode.0);
                 let op = write_op::Op::LocalRmdir(pb::LocalRmdir { parent, name: name.clone(), target });
                 let removed = match self.alone((walked.directory, walked.inode), op).await? {

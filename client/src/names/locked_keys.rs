@@ -47,13 +47,7 @@ impl<'a> Internal<'a> {
         Box::pin(async move {
             let [directory, target, new_directory] = [op.directory, op.target, op.new_directory].map(InodeId);
             if new_directory.is_null() {
-                return match self.0.may_have_locked_version(target).await? {
-                    true => Err(refusal(
-                        "a directory cannot be removed or exchanged while it has the policy object-lock",
-                        "",
-                    )),
-                    false => Ok(()),
-                };
+                return self.0.check_may_remove(target, "").await;
             }
             if op.died_at != 0 {
                 let name = op.name.clone();
@@ -85,6 +79,24 @@ fn is_copy(name: &[u8]) -> bool {
 }
 
 impl Client {
+    /// Refuses to remove or exchange a directory with its own `object-lock` while a version in it is locked.
+    pub(crate) fn check_may_remove<'a>(
+        &'a self,
+        directory: InodeId,
+        what: &'a str,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let own = self.stat_inode(directory).await?.policies;
+            if own.as_ref().is_some_and(has_object_lock) && self.may_have_locked_version(directory).await? {
+                return Err(refusal(
+                    "this directory cannot be removed or exchanged until its object locks end",
+                    what,
+                ));
+            }
+            Ok(())
+        })
+    }
+
     /// Refuses to move a directory that is below one with `object-lock`, unless it has no entries, living or dead. It sends no request
     /// where that policy does not apply.
     pub(crate) async fn check_may_move(&self, leaving: Leaving<'_>, what: &str) -> Result<()> {
