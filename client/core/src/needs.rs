@@ -188,8 +188,10 @@ pub struct DeadName {
     pub pin: Option<Pin>,
     /// The user who purges may remove the history of its directory, too.
     pub is_covered: bool,
-    /// The path of the purge does not have its directory. Only the [`Version::published_name`] needs this.
+    /// The path of the purge does not have its directory. Only the [`Version::published_name`] and versions of keys need this.
     pub is_outside: bool,
+    /// When it began, if `versioning` keeps it.
+    pub version_since: Option<Time>,
     /// See [`is_replaced`].
     pub is_replaced: bool,
     /// It has the object lock.
@@ -212,7 +214,13 @@ impl DeadName {
             Verdict::Stays(until) => Some(until),
             Verdict::Goes | Verdict::Pinned(_) => None,
         };
-        DeadName { kept_until, ..DeadName::expired(directory, entry, rule.pin(created_at, died_at).or(way)) }
+        let is_of_key = !InodeId(entry.target).is_directory() && !directory.is_anchor();
+        let version_since = (is_of_key && rule.noncurrent.keeps_until(entry) > now).then_some(created_at);
+        DeadName {
+            kept_until,
+            version_since,
+            ..DeadName::expired(directory, entry, rule.pin(created_at, died_at).or(way))
+        }
     }
 
     /// An entry that no policy keeps.
@@ -226,6 +234,7 @@ impl DeadName {
             pin: pin.cloned(),
             is_covered: false,
             is_outside: false,
+            version_since: None,
             is_replaced: is_replaced(entry),
             state: entry.state(),
         }
@@ -297,6 +306,14 @@ impl Version {
         (self.name.is_replaced && self.older[index].directory != self.name.directory).then_some(index)
     }
 
+    /// A name by which it is a version of a key that the path of the purge does not have.
+    pub fn key_outside(&self) -> Option<&DeadName> {
+        [&self.name]
+            .into_iter()
+            .chain(&self.older)
+            .find(|name| name.is_outside && name.version_since.is_some())
+    }
+
     /// A snapshot for each of its names that one has.
     fn pins(&self) -> impl Iterator<Item = &Pin> {
         [&self.name].into_iter().chain(&self.older).filter_map(|name| name.pin.as_ref())
@@ -313,7 +330,8 @@ impl Version {
             // The collector removes names in the order in which the inode had them, kept or not (GC-2).
             destroyer != Destroyer::Purge || self.is_kept_elsewhere(older)
         };
-        let older = self.older.iter().filter(counts).max_by_key(|older| older.kept_until)?;
+        let older = self.older.iter().filter(counts).max_by_key(|older| older.kept_until);
+        let older = older.or_else(|| self.key_outside())?;
         Some(Reason::OldName(older.entry.clone(), older.kept_until.unwrap_or(now)))
     }
 

@@ -20,6 +20,9 @@ const CHECKED_AT_ONCE: usize = 16;
 /// The commands that remove snapshots, by directory and name. Each costs a lookup, and one snapshot keeps many entries.
 type Commands = Mutex<BTreeMap<(u64, String), String>>;
 
+/// The entries of one directory share those above it.
+type Places = Mutex<BTreeMap<InodeId, pb::DirectoryPlaces>>;
+
 /// One check of some entries.
 pub(crate) struct PurgeCheck<'a> {
     pub upkeep: &'a Upkeep,
@@ -81,6 +84,7 @@ impl PurgeCheck<'_> {
         }
         let mut spared = Vec::new();
         let commands = Commands::default();
+        let places = Places::default();
         for (directory, asked) in directories {
             // To a user, foreign directories have no entries.
             let listed = match directory.is_directory() && self.role_in(directory).await? >= Role::Reader {
@@ -97,7 +101,7 @@ impl PurgeCheck<'_> {
             }
             let checks: Vec<_> = inodes
                 .into_values()
-                .map(|names| self.check(directory, names, other_links, &commands))
+                .map(|names| self.check(directory, names, other_links, &commands, &places))
                 .collect();
             let checked: Vec<_> = stream::iter(checks).buffered(CHECKED_AT_ONCE).try_collect().await?;
             spared.extend(checked.into_iter().flatten());
@@ -167,6 +171,7 @@ impl PurgeCheck<'_> {
         mut entries: Vec<&pb::Entry>,
         other_links: u32,
         commands: &Commands,
+        places: &Places,
     ) -> Result<Vec<pb::Spared>> {
         entries.sort_by_key(|entry| entry.died_at);
         let mut spared = Vec::new();
@@ -182,6 +187,7 @@ impl PurgeCheck<'_> {
             let mut version = self.keepers.version(self.upkeep, directory, entry, older).await?;
             version.other_links = other_links;
             self.locate_published(&mut version).await?;
+            self.locate_keys(&mut version, entry, places).await?;
             if let Some(reason) = version.spared_from(Destroyer::Purge, self.upkeep.client.date()) {
                 let need = reason.need().name().to_owned();
                 let message = self.message(&version, &reason, commands).await;
@@ -195,7 +201,7 @@ impl PurgeCheck<'_> {
     /// The names before an entry, if any of them can keep it from this user.
     async fn older_names(&self, directory: InodeId, entry: &pb::Entry) -> Result<Vec<DeadName>> {
         let has_older_pin = self.keepers.pins().iter().any(|pin| pin.instant < entry.created_at);
-        if self.grants.is_none() && !has_older_pin && !is_replaced(entry) {
+        if self.grants.is_none() && self.subtree().is_none() && !has_older_pin && !is_replaced(entry) {
             return Ok(Vec::new());
         }
         let mut names = self.keepers.older_names(self.upkeep, entry).await?;
@@ -222,6 +228,43 @@ impl PurgeCheck<'_> {
                 && !self.is_purged(published.directory).await?;
         }
         Ok(())
+    }
+
+    /// The top of a purge that covers a directory, but not everything.
+    fn subtree(&self) -> Option<InodeId> {
+        self.top.filter(|&top| !top.is_null() && top != InodeId::ROOT)
+    }
+
+    /// Adds the facts about the keys of which the file of an entry is a version.
+    async fn locate_keys(&self, version: &mut Version, entry: &pb::Entry, places: &Places) -> Result<()> {
+        let directory = version.name.directory;
+        let Some(top) = self.subtree().filter(|_| !directory.is_anchor()) else { return Ok(()) };
+        let rule = self.keepers.rule(self.upkeep, directory, 0).await?;
+        let judged = DeadName::new(directory, entry, &rule, None, 0, self.upkeep.client.now());
+        version.name.version_since = judged.version_since;
+        for name in [&mut version.name].into_iter().chain(&mut version.older) {
+            name.is_outside |= self.is_key_outside(name, top, places).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether a name became a version at a path that the purge does not have. A directory with its own `versioning` takes its keys along.
+    async fn is_key_outside(&self, name: &DeadName, top: InodeId, places: &Places) -> Result<bool> {
+        let Some(since) = name.version_since else { return Ok(false) };
+        let mut places = places.lock().await;
+        let mut lineage = Lineage::of(name.directory);
+        let mut has_key = false;
+        while let Some(here) = lineage.missing().filter(|&here| here != top) {
+            let place = match places.entry(here) {
+                Slot::Occupied(known) => known.into_mut(),
+                Slot::Vacant(unknown) => {
+                    unknown.insert(self.upkeep.places(&[here]).await?.pop().unwrap_or_default())
+                }
+            };
+            has_key |= place.retention.as_ref().is_some_and(|own| own.versioning.is_some());
+            lineage.add(if has_key { place.last_parent() } else { place.parent_at(since) });
+        }
+        Ok(has_key && lineage.is_within(top) == Some(false))
     }
 
     async fn is_purged(&self, inode: InodeId) -> Result<bool> {
@@ -293,6 +336,9 @@ impl PurgeCheck<'_> {
             Reason::OldName(..) if published.is_some_and(|published| published.is_covered) => {
                 "`publish` has replaced it, and the retention of its former place keeps it; to remove it all the same, purge the \
                  path that ends with .replaced-by-publish"
+            }
+            Reason::OldName(..) if version.key_outside().is_some() => {
+                "it was moved here, and is still a version of its former key; purge it by its name, or a directory with both places"
             }
             Reason::OldName(..) => {
                 "the retention of a former name keeps it; an admin of both directories can purge it"
