@@ -1,9 +1,24 @@
 //! Calls for the other crates of EggsFS. They change with those crates, and no release promises them.
 
+use eggs_proto::InodeId;
+
 use crate::Client;
-pub use crate::settings::exposure::Exposure;
-pub use crate::totals::quota::MoveWithin;
 
 /// Each module adds its own methods.
 #[derive(Debug, Clone, Copy)]
 pub struct Internal<'a>(pub &'a Client);
+
+/// What a place passes on to its files. The default is that of deleted files.
+#[derive(Debug, Clone, Default)]
+pub struct Exposure {
+    pub(crate) expire_ns: Option<u64>,
+    /// The directories above the path.
+    pub(crate) above: Vec<InodeId>,
+}
+
+/// While this lives, the client may copy within some quotas although they are full, because it will delete the original.
+#[derive(Debug)]
+pub struct MoveWithin {
+    pub(crate) client: Client,
+    pub(crate) quotas: Vec<InodeId>,
+}

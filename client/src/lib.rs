@@ -18,6 +18,7 @@ mod past;
 mod keys;
 mod locks;
 
+mod exposure;
 mod publish;
 mod settings;
 

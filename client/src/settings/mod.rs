@@ -5,7 +5,6 @@
 //! directories of its own accord asks [`find`] first.
 
 pub(crate) mod expiry;
-pub(crate) mod exposure;
 pub(crate) mod find;
 pub(crate) mod handover;
 mod keys;

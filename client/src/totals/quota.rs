@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::usage::{Quota, Usage};
 use super::{stale, stored};
 use crate::error::{ClientError, OVER_QUOTA, Refusal, Result, if_found};
-use crate::internal::Internal;
+use crate::internal::{Internal, MoveWithin};
 use crate::{Census, Client, Directory};
 
 /// A count needs every shard, and a write must not. So after this time the stored totals are used instead.
@@ -183,13 +183,6 @@ impl Drop for Claim {
     fn drop(&mut self) {
         self.shrink(Amount::default());
     }
-}
-
-/// While this lives, the client may copy within some quotas although they are full, because it will delete the original.
-#[derive(Debug)]
-pub struct MoveWithin {
-    client: Client,
-    quotas: Vec<InodeId>,
 }
 
 impl Drop for MoveWithin {

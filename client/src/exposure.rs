@@ -8,21 +8,13 @@ use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::{BoxFuture, try_join_all};
 
 use crate::error::Result;
-use crate::internal::Internal;
+use crate::internal::{Exposure, Internal};
 use crate::upkeep::Upkeep;
 use crate::{Client, Resolved};
 
 /// A move takes one step at any size, so only the directories nearest to its top are searched.
 const DIRECTORIES_MAX: usize = 1024;
 const PAGES_AT_ONCE: usize = 32;
-
-/// What a place passes on to its files. The default is that of deleted files.
-#[derive(Debug, Clone, Default)]
-pub struct Exposure {
-    expire_ns: Option<u64>,
-    /// The directories above the path.
-    above: Vec<InodeId>,
-}
 
 impl<'a> Internal<'a> {
     /// A failure gives the default, since it must fail no command.
