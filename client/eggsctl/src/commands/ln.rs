@@ -10,6 +10,7 @@ use eggs_trees::{About, ClusterPath};
 
 use crate::context::{Context, own_entry};
 use crate::destination::is_directory;
+use crate::exposure;
 use crate::failure::{Failure, Outcome};
 
 /// Create a hard or symbolic link
@@ -47,6 +48,8 @@ impl Ln {
             let name = target.name().ok_or_else(|| Failure::refused(&target, "is a directory"))?;
             let directory = client.directory(target.parent()).await.about(&target)?;
             client.make(path.as_bytes()).replace(replace).hard_link(&directory, name).await?;
+            let before = exposure::of(client, &target).await;
+            exposure::note(&context.out, client, &path, &before).await;
             return Ok(());
         }
         own_entry(client, &path).replace(replace).symlink(target).await.about(&path)?;
