@@ -13,6 +13,7 @@ mod held;
 mod held_tree;
 mod late_queue;
 mod limits;
+mod lineage;
 mod links;
 mod mishaps;
 mod placeholders;

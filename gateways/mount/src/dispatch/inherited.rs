@@ -10,6 +10,7 @@ use eggs_client::{ClientError, Metadata};
 use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, Event, NodeId, Request, View};
 use eggs_proto::InodeId;
+use eggs_proto::lineage::Lineage;
 
 use crate::backend::errors::errno;
 use crate::backend::{found, instant};
@@ -55,10 +56,12 @@ impl Mount {
 
     /// Adopts a directory and those above it, from the top. Adopts nothing that was removed or has left the mounted directory.
     async fn adopt_in_place(&self, mut here: Metadata) -> Result<(), ClientError> {
-        let (client, mut way) = (&self.cluster.client, Vec::new());
+        let client = &self.cluster.client;
+        let mut lineage = Lineage::of(here.inode);
+        let mut way = Vec::new();
         loop {
-            let parent = here.parent.filter(|parent| !parent.is_null() && *parent != here.inode);
-            let Some(parent) = parent else { return Ok(()) };
+            lineage.add(here.parent.unwrap_or_default());
+            let Some(parent) = lineage.missing() else { return Ok(()) };
             way.push((here, parent));
             if self.names().knows(parent) {
                 break;
