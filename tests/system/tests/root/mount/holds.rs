@@ -115,7 +115,7 @@ fn a_link_and_an_unlink_move_a_file_without_look_ups() {
                 fs::remove_file(&draft).unwrap();
             }
             let reads = reads() - before;
-            assert!(reads < 200.0, "{reads} reads; each file took six without this");
+            assert!(reads < 300.0, "{reads} reads; each file takes about two, and took six without this");
             for n in 0..100 {
                 assert_eq!(object(n).metadata().unwrap().nlink(), 1);
                 assert!(fs::read(object(n)).unwrap() == bytes(100, n as u64));
