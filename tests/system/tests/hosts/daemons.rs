@@ -164,7 +164,7 @@ fn help_names_every_key() {
     let replica = ["data", "host", "read-lease", "snapshot-rate"];
     let founding = ["advertise", "secret-file", "peers", "replicas", "replace-after", "closed", "founded"];
     let cloud = ["cloud-timeout", "cloud-identity", "cloud-anonymous"];
-    let dashboard = ["dashboard-certificate", "dashboard-key"];
+    let dashboard = ["dashboard-certificate", "dashboard-key", "links-listen"];
     let gateway = ["metrics-listen", "login-file", "tls-certificate", "tls-key", "plain", "memory", "region"];
     let browsers = ["cors-origin", "domain", "anonymous-no-list"];
     let keys: [(&str, Vec<&str>); 5] = [

@@ -73,9 +73,12 @@ fn files_expire_by_the_time_since_they_got_their_paths() {
 
     // Old files that get a path in the tree have the whole time.
     let came_at = client.now();
-    ctl.ok("undelete /t/f");
-    ctl.ok("undelete /t/many/7");
-    ctl.ok("mv /enters /t/entered");
+    for command in ["undelete /t/f", "undelete /t/many/7", "mv /enters /t/entered"] {
+        assert!(
+            ctl.run(command.split(' ')).code(0).stderr.contains("the policy expire deletes"),
+            "{command}"
+        );
+    }
     for path in ["/t/f", "/t/many/7", "/t/entered/sub/f"] {
         until(path, TOO_LONG, || (!exists(path)).then_some(()));
         let death = runtime.block_on(client.death_of(path, Time::ZERO)).unwrap();

@@ -315,5 +315,5 @@ fn the_expiry_of_a_staging_directory_does_not_reach_what_is_published() {
     ctl.ok("publish /staging/run /site");
     assert!(!ctl.ok("policy get /site").text().contains("expire"));
     drop(ctl.run(["policy", "set", "/site", "expire=1d"]).code(0));
-    ctl.ok("publish /staging /site");
+    assert!(ctl.run(["publish", "/staging", "/site"]).code(0).stderr.contains("the policy expire deletes"));
 }

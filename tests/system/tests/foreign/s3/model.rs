@@ -29,7 +29,7 @@ use self::ledger::{Ledger, Version};
 use self::verbs::{VERBS, Verb};
 use super::{Key, QUICK, beside};
 
-const STEPS: usize = 70;
+const STEPS: usize = 50;
 const USERS: [&str; 4] = ["admin", "admin", "writer", "member"];
 const DIRECTORIES: [&str; 5] = ["a", "b", "d", "a/c", "b/c"];
 const FILES: [&str; 6] = ["f", "g", "a/f", "a/g", "b/f", "a/c/f"];

@@ -160,7 +160,7 @@ fn a_link_shows_its_tree_and_nothing_else() {
     bob.run_with(["put", "-", "/lab/team/out/deep/f"], &large).ok();
     assert_eq!(file.get("").body, large);
 
-    bob.ok("mv /lab/team/out /lab/team/moved");
+    assert!(bob.run(["mv", "/lab/team/out", "/lab/team/moved"]).code(0).stderr.contains("share rm"));
     assert_eq!(bob.ok("share ls --json").json()[0]["path"], "/lab/team/moved/deep/f");
     assert_eq!(now.get("deep/f").status, 200);
 

@@ -4,7 +4,7 @@ use eggs_tests::reserve_port;
 
 use super::{Round, World};
 
-const CASES: [(&str, &str); 15] = [
+const CASES: [(&str, &str); 18] = [
     ("expire does not go where files are kept longer",
      "E mkdir -p /tmp /archive; E policy set /tmp expire=1d; E policy set /archive expire=never
       says 'policy expire' E mv /tmp /archive/run; fails mv $M/tmp $M/archive/run; says 'policy expire deletes' E mv /tmp /tmp2"),
@@ -17,8 +17,8 @@ const CASES: [(&str, &str); 15] = [
       E stat /aging/open; E stat /aging/locked"),
     ("the marker above a locked version goes, and its bucket stays",
      "E mkdir /$VAULT/d; put /$VAULT/d/f; E object-lock --for 1d /$VAULT/d/f; E rm -r /$VAULT/d; E mkdir /$VAULT/d
-      marker=$(s3 $VAULT/d/f -I | sed -n 's/^x-amz-version-id: \\(\\w*\\).*/\\1/p'); s3 $VAULT/d/f?versionId=$marker -X DELETE
-      says COMPLIANCE s3 $VAULT/d/f -I; soon says 'cannot be removed' E rmdir /$VAULT; fails E rm -r /$VAULT; fails rmdir $M/$VAULT"),
+      undo $VAULT/d/f
+      says COMPLIANCE s3 $VAULT/d/f -I; says 'cannot be removed' E rmdir /$VAULT; fails E rm -r /$VAULT; fails rmdir $M/$VAULT"),
     ("the guards end with a broken lock",
      "E mkdir /typo; E policy set /typo object-lock=on; put /typo/f; E object-lock --yes --for 2099-01-01 /typo/f; E rm /typo/f
       says 2099 E export add /typo $EXPORTED-typo; with_secret purge --yes --break-locks /typo
@@ -45,7 +45,17 @@ const CASES: [(&str, &str); 15] = [
       E policy set /killed/.eggs-moving-1-2-mover keep=0s; soon E rmdir /killed"),
     ("a copy is as private as its source",
      "put /$PLAIN/secret; E chmod 400 /$PLAIN/secret; s3 $PLAIN/copy -X PUT -H x-amz-copy-source:$PLAIN/secret
-      test -z \"$(readable $PLAIN/copy)\""),
+      copy_in_parts $PLAIN/secret $PLAIN/joined; test -z \"$(readable $PLAIN/copy $PLAIN/joined)\""),
+    ("a writer moves settings to another area",
+     "E mkdir /kept; E policy set /kept keep=3d; (EGGS_LOGIN_FILE=writer; E mv /kept /$TEAM/); says keep=3d E policy get /$TEAM/kept"),
+    ("a purge elsewhere spares the versions of moved files",
+     "E mkdir /bin /$SITE/old; put /$SITE/moved; put /$SITE/old/f; E mv /$SITE/moved /$SITE/old /bin/; E rm -r /bin/moved /bin/old
+      E purge --yes /bin || true; for key in moved old/f; do says \"<Key>$key</Key>\" s3 $SITE?versions=; done
+      E undelete -r /bin/old; E cat /bin/old/f; E purge --yes /bin/moved"),
+    ("a revived prefix lacks the users that its bucket has dropped",
+     "E mkdir /acl; E policy set /acl versioning=on; setfacl -m d:u:$OTHER:rx,d:o::- $M/acl; s3 acl/in/x -T $new
+      test -n \"$(readable acl/in/x)\"; s3 acl/in/x -X DELETE; setfacl -R -x u:$OTHER,d:u:$OTHER $M/acl; undo acl/in/x
+      s3 acl/in/x; test -z \"$(readable acl/in/x)\""),
     ("uploads in areas below a prefix are listed",
      "s3 $TEAM/b/part?uploads= -X POST; says b/part s3 $TEAM?uploads="),
     ("commands name the links that they carry",

@@ -19,12 +19,20 @@ s3() {
         -H x-amz-content-sha256:UNSIGNED-PAYLOAD "$url" "$@"
 }
 
+element() { sed -n "s|.*<$1>\(.*\)</$1>.*|\1|p"; }
+
+begin_upload() { s3 "$1?uploads=" -X POST | element UploadId; }
+
+complete_upload() {
+    part="<Part><PartNumber>1</PartNumber><ETag>$2</ETag></Part>"
+    s3 "$1?uploadId=$upload" -H content-type:text/xml -d "<CompleteMultipartUpload>$part</CompleteMultipartUpload>"
+}
+
 multipart() {
-    upload=$(s3 "$1?uploads=" -X POST | sed -n 's|.*<UploadId>\(.*\)</UploadId>.*|\1|p')
+    upload=$(begin_upload "$1")
     test -n "$upload"
-    part="<Part><PartNumber>1</PartNumber><ETag>\"$(md5sum <"$2" | cut -c-32)\"</ETag></Part>"
     if s3 "$1?partNumber=1&uploadId=$upload" -T "$2"; then
-        s3 "$1?uploadId=$upload" -H content-type:text/xml -d "<CompleteMultipartUpload>$part</CompleteMultipartUpload>" && return
+        complete_upload "$1" "\"$(md5sum <"$2" | cut -c-32)\"" && return
     fi
     s3 "$1?uploadId=$upload" -X DELETE
     false
@@ -59,7 +67,7 @@ fails() { ! "$@"; }
 says() {
     text=$1
     shift
-    "$@" 2>&1 | tee /dev/stderr | grep -F -e "$text" >/dev/null
+    (set +x; "$@" 2>&1) | tee /dev/stderr | grep -F -e "$text" >/dev/null
 }
 
 soon() {
@@ -71,3 +79,15 @@ soon() {
 }
 
 put() { head -c "${2:-9}" /dev/urandom | E put - "$1"; }
+
+# Deletes the marker on top of a key.
+undo() {
+    marker=$(s3 "$1" -I | sed -n 's/^x-amz-version-id: \(\w*\).*/\1/p')
+    s3 "$1?versionId=$marker" -X DELETE
+}
+
+copy_in_parts() {
+    upload=$(begin_upload "$2")
+    tag=$(s3 "$2?partNumber=1&uploadId=$upload" -X PUT -H "x-amz-copy-source:$1" | element ETag)
+    complete_upload "$2" "$tag"
+}

@@ -169,8 +169,8 @@ impl Round<'_> {
 
     /// Rule 3.
     fn check_notes(&self, action: &Action, outcome: &Outcome) -> Verdict {
-        let has_moved =
-            matches!(action.verb, Verb::Move | Verb::MoveTree | Verb::Exchange) && outcome.code == Some(0);
+        let has_moved = matches!(action.verb, Verb::Move | Verb::MoveTree | Verb::Exchange | Verb::Link)
+            && outcome.code == Some(0);
         for (bucket, word) in [(&self.plain, "expire"), (&self.site, "share link")] {
             let enters = has_moved
                 && action.line.starts_with("E ")
