@@ -8,7 +8,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, names, pb, policy};
 
-use super::known::{Edge, Known, Name};
+use super::known::{AtKey, Edge, Known, Name};
 
 /// Whether the walk is of the present, and sees edges as they are stored. The outcome of a transaction changes what it sees.
 pub(super) fn is_plain(walk: &pb::Walk) -> bool {
@@ -103,6 +103,8 @@ impl Known {
             inode: edge.target.0,
             directory: here.0,
             created_at: edge.created_at,
+            version: edge.at_key.as_ref().and_then(|it| it.version),
+            key_state: edge.at_key.as_ref().and_then(|it| it.key_state),
             moved_at: if latest_before > edge.created_at { latest_before } else { 0 },
             policies: Some(policies),
             ..Default::default()
@@ -176,6 +178,7 @@ impl Known {
             Some(attributes) => Some(attributes.unpack()?),
             None => Some(self.attributes(edge.target)?),
         };
+        let AtKey { version, key_state, dropped } = edge.at_key.as_deref().cloned().unwrap_or_default();
         Some(pb::Entry {
             name: name.clone(),
             target: edge.target.0,
@@ -183,6 +186,9 @@ impl Known {
             placeholder: edge.placeholder,
             came_from: edge.came_from.as_deref().cloned(),
             attributes,
+            version,
+            key_state,
+            dropped,
             ..Default::default()
         })
     }

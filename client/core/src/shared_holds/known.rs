@@ -66,10 +66,26 @@ pub(super) struct Edge {
     pub is_listed: bool,
     pub placeholder: bool,
     pub came_from: Option<Box<pb::OtherName>>,
+    pub at_key: Option<Box<AtKey>>,
     /// The attributes that came with it cannot be kept, so another page would not help.
     pub is_homeless: bool,
     /// Of a file or link whose home is this directory.
     pub attributes: Option<Packed>,
+}
+
+/// What an edge says of its version. Most edges say nothing.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct AtKey {
+    pub version: Option<pb::VersionState>,
+    pub key_state: Option<pb::KeyState>,
+    /// Only a listing has these.
+    pub dropped: Vec<pb::Interval>,
+}
+
+impl AtKey {
+    pub fn if_set(self) -> Option<Box<AtKey>> {
+        (self != AtKey::default()).then(|| Box::new(self))
+    }
 }
 
 impl Name {
@@ -77,7 +93,8 @@ impl Name {
         let Name::Present(edge) = self else { return NAME_BYTES + name.len() };
         let came_from =
             edge.came_from.as_ref().map_or(0, |other| size_of::<pb::OtherName>() + other.name.len());
-        NAME_BYTES + name.len() + came_from + edge.attributes.as_ref().map_or(0, Packed::bytes)
+        let at_key = edge.at_key.as_ref().map_or(0, |it| size_of::<AtKey>() + size_of_val(&it.dropped[..]));
+        NAME_BYTES + name.len() + came_from + at_key + edge.attributes.as_ref().map_or(0, Packed::bytes)
     }
 }
 

@@ -10,7 +10,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use super::Asked;
 use super::answer::is_plain;
 use super::changes::Sequence;
-use super::known::{Edge, Known, Name, Packed};
+use super::known::{AtKey, Edge, Known, Name, Packed};
 
 /// A read whose reply has come.
 struct Sight {
@@ -94,7 +94,10 @@ impl Known {
         if let Some(name) = last.filter(|name| self.is_current(sight, directory, name)) {
             let is_known = |edge: &Edge| edge.target == end && edge.created_at == reply.created_at;
             if !self.edge(directory, name).is_some_and(is_known) {
-                let edge = Edge { target: end, created_at: reply.created_at, ..Edge::default() };
+                let at_key =
+                    AtKey { version: reply.version, key_state: reply.key_state, dropped: Vec::new() }
+                        .if_set();
+                let edge = Edge { target: end, created_at: reply.created_at, at_key, ..Edge::default() };
                 self.set(directory, name, Name::Present(edge));
             }
         }
@@ -163,8 +166,11 @@ impl Known {
         let is_homeless = |found: &pb::Attributes| found.home != directory.0;
         let copy =
             |other: &pb::OtherName| pb::OtherName { name: Bytes::copy_from_slice(&other.name), ..*other };
+        let at_key =
+            AtKey { version: entry.version, key_state: entry.key_state, dropped: entry.dropped.clone() };
         let edge = Edge {
             target,
+            at_key: at_key.if_set(),
             created_at: entry.created_at,
             is_listed: true,
             placeholder: entry.placeholder,
