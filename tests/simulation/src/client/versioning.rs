@@ -251,7 +251,9 @@ impl Workload {
             ops = ops.into_iter().flat_map(as_two_commands).collect();
         }
         for op in ops {
-            let dropped = op.dropped.as_ref().map(|entry| InodeId(entry.target));
+            // An empty part is the implied marker above an entry, whose file stays a version.
+            let is_of_marker = op.part.is_some_and(pb::Interval::is_empty);
+            let dropped = op.dropped.as_ref().filter(|_| !is_of_marker).map(|entry| InodeId(entry.target));
             key.ledger.borrow_mut().attacked.extend(dropped);
             key.ledger.borrow_mut().revivals.sent += 1;
             // A refusal without an instant is not from the log, and says nothing of earlier attempts.
