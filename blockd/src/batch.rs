@@ -26,6 +26,10 @@ use crate::store::{Store, StoreError, Wanted};
 use crate::telemetry;
 use crate::transfer::outcome;
 
+/// Short blocks that a hard disk checks in one pass. That takes about a second if they lie far apart.
+const SWEEP_BLOCKS_MAX: usize = 128;
+const SWEEP_BLOCK_BYTES_MAX: u32 = 256 << 10;
+
 /// The result for one of several blocks.
 type Answer<T> = Result<T, Refusal>;
 /// From the disk's thread. `None` if there was no time for the block.
@@ -133,6 +137,7 @@ impl Service {
                 format!("more than {BATCH_BLOCKS_MAX} blocks or {BATCH_BYTES_MAX} bytes in one request");
             return Err(Refusal::new(BlockError::Malformed, what));
         }
+        self.count_load(header, bytes as u64);
         Ok(())
     }
 
@@ -253,7 +258,7 @@ fn read_ranges(
 ) -> Answers<(Bytes, Option<pb::RestOfCell>)> {
     let mut bytes = 0;
     let blocks = ranges.len();
-    let read = |range: pb::BlockRange| {
+    let read = |range: &pb::BlockRange| {
         let block = store.read(BlockId(range.block))?;
         check_range(block.size(), range.offset, range.length)?;
         let (data, rest) = match block.read_in_cell(range.offset, range.length, range.cell_size)? {
@@ -266,7 +271,7 @@ fn read_ranges(
         bytes += data.len() as u64;
         Ok((data, rest))
     };
-    let answers = ranges.into_iter().map(read).map(Some).collect();
+    let answers = in_disk_order(store, &ranges, |range| range.block, read);
     telemetry::read(&meter.read_bytes, store.identity().service, blocks as u64, bytes);
     answers
 }
@@ -288,16 +293,37 @@ fn erase_blocks(store: &Arc<Store>, requests: Vec<pb::EraseBlock>) -> Answers<ma
 }
 
 fn check_blocks(store: &Arc<Store>, blocks: Vec<pb::ExpectedBlock>, deadline: Instant) -> Answers<()> {
-    let check = |(number, expected): (usize, pb::ExpectedBlock)| {
-        // The first one is always checked, so that callers that repeat the request make progress.
-        if number > 0 && Instant::now() >= deadline {
-            return None;
-        }
-        let verdict =
-            store.read(BlockId(expected.block)).and_then(|block| block.check(expected.size, expected.crc));
-        Some(verdict)
+    let check = |expected: &pb::ExpectedBlock| {
+        store.read(BlockId(expected.block))?.check(expected.size, expected.crc)
     };
-    blocks.into_iter().enumerate().map(check).collect()
+    let mut answers = Vec::with_capacity(blocks.len());
+    let mut rest = &blocks[..];
+    // The first ones are always checked, so that callers that repeat the request make progress.
+    while !rest.is_empty() && (answers.is_empty() || Instant::now() < deadline) {
+        let short =
+            rest.iter().take(SWEEP_BLOCKS_MAX).take_while(|block| block.size <= SWEEP_BLOCK_BYTES_MAX);
+        let sweep;
+        (sweep, rest) = rest.split_at(if store.is_hard_disk() { short.count().max(1) } else { 1 });
+        answers.extend(in_disk_order(store, sweep, |expected| expected.block, check));
+    }
+    answers.resize_with(blocks.len(), || None);
+    answers
+}
+
+/// Works on blocks in the order of their places, so that a hard disk passes over them once. The answers have the order of the items.
+fn in_disk_order<I, T>(
+    store: &Store,
+    items: &[I],
+    block_of: fn(&I) -> u64,
+    mut work: impl FnMut(&I) -> Result<T, StoreError>,
+) -> Answers<T> {
+    let mut order = Vec::from_iter(0..items.len());
+    order.sort_by_cached_key(|&at| store.position(BlockId(block_of(&items[at]))));
+    let mut answers = Answers::from_iter(items.iter().map(|_| None));
+    for at in order {
+        answers[at] = Some(work(&items[at]));
+    }
+    answers
 }
 
 fn all<T>(answers: Vec<Option<Answer<T>>>) -> Vec<Answer<T>> {

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::limits::{
-    CHECK_MAX, CHECKS_PER_DISK_MAX, READS_PER_DISK_MAX, REFUSED_PAUSE, SHORTAGE_PAUSE, UNDERWAY_MAX,
-    WRITES_PER_DISK_MAX,
+    CHECK_MAX, CHECKS_PER_DISK_MAX, LONG_READS_PER_DISK_MAX, READS_PER_DISK_MAX, REFUSED_PAUSE,
+    SHORTAGE_PAUSE, UNDERWAY_MAX, WRITES_PER_DISK_MAX,
 };
 use crate::store::{
     CheckError, Contents, OpenError, OpenProblem, Options, Store, StoreError, Totals, check_owner, format,
@@ -74,6 +74,7 @@ pub struct Disk {
     pub writes: Arc<Semaphore>,
     pub reads: Arc<Semaphore>,
     pub checks: Arc<Semaphore>,
+    pub long_reads: Arc<Semaphore>,
     io_errors: AtomicU64,
 }
 
@@ -156,6 +157,7 @@ impl Disk {
             writes: Arc::new(Semaphore::new(WRITES_PER_DISK_MAX)),
             reads: Arc::new(Semaphore::new(READS_PER_DISK_MAX)),
             checks: Arc::new(Semaphore::new(CHECKS_PER_DISK_MAX)),
+            long_reads: Arc::new(Semaphore::new(LONG_READS_PER_DISK_MAX)),
             io_errors: AtomicU64::new(0),
             config,
         }

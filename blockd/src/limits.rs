@@ -26,6 +26,8 @@ use eggs_proto::limits::{HEARTBEAT_INTERVAL, STALE_AFTER};
 pub const WRITES_PER_DISK_MAX: usize = 32;
 /// Blocks being read from one disk.
 pub const READS_PER_DISK_MAX: usize = 32;
+/// Those of them on a hard disk that are long, and wait for its arm. The other places stay free for short reads.
+pub const LONG_READS_PER_DISK_MAX: usize = 24;
 /// Blocks that are being written on all disks. Six hung disks can hold this many, so others still work. Together with
 /// the reads it stays below the runtime's limit of blocking threads (512).
 pub const WRITES_MAX: usize = 192;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -24,7 +24,8 @@ use crate::bucket::Bucket;
 use crate::disk::{Disk, DiskConfig, Refusal};
 use crate::limits::{
     BATCHES_BYTES_MAX, CHECK_INTERVAL, DRAIN_MAX, MAINTENANCE_INTERVAL, MAINTENANCE_PAUSE, PIECES_QUEUED,
-    READS_MAX, SILENCE_MAX, TRANSFER_MAX, WAIT_MAX, WAITING_MAX, WRITES_MAX, WRITES_PER_DISK_MAX,
+    READ_PIECE_BYTES, READS_MAX, SILENCE_MAX, TRANSFER_MAX, WAIT_MAX, WAITING_MAX, WRITES_MAX,
+    WRITES_PER_DISK_MAX,
 };
 use crate::opening::{Foreign, Opened, open_all, prepare};
 use crate::store::{OpenError, segment_path};
@@ -66,6 +67,9 @@ struct Inner {
     waiting_reads: Semaphore,
     /// Bytes that requests of several blocks hold.
     batches: Arc<Semaphore>,
+    /// As in [`pb::BlockStatsReply`].
+    users_bytes: AtomicU64,
+    upkeep_bytes: AtomicU64,
     closing: CancellationToken,
     monitors: tokio::sync::Mutex<JoinSet<Option<()>>>,
     _close_on_drop: DropGuard,
@@ -132,6 +136,8 @@ impl Service {
                 waiting_writes: Semaphore::new(WAITING_MAX),
                 waiting_reads: Semaphore::new(WAITING_MAX),
                 batches: Arc::new(Semaphore::new(BATCHES_BYTES_MAX)),
+                users_bytes: AtomicU64::new(0),
+                upkeep_bytes: AtomicU64::new(0),
                 monitors: tokio::sync::Mutex::new(monitors),
                 _close_on_drop: closing.clone().drop_guard(),
                 closing,
@@ -255,6 +261,7 @@ impl Service {
         if let Some(bucket) = self.bucket(start.block_service) {
             return Box::pin(bucket.write(&start, &mut messages, deadline)).await;
         }
+        self.count_load(start.header.as_ref(), start.size.into());
         let disk = self.disk(start.block_service)?;
         let store = disk.store()?;
         let what = || format!("block {} on {}", BlockId(start.block), disk.path().display());
@@ -318,8 +325,13 @@ impl Service {
         if let Some(bucket) = self.bucket(request.block_service) {
             return Box::pin(bucket.fetch(request, pieces)).await;
         }
+        self.count_load(request.header.as_ref(), request.length.into());
         let disk = self.disk(request.block_service)?;
         let store = disk.store()?;
+        let is_long = store.is_hard_disk() && request.length >= READ_PIECE_BYTES;
+        let long_place = timeout(WAIT_MAX, disk.long_reads.clone().acquire_many_owned(is_long.into())).await;
+        let _long_place =
+            long_place.map_err(|_| Refusal::new(BlockError::Busy, "too many blocks in flight"))?;
         let place = self.read_place(&disk).await?;
         let deadline = Instant::now() + TRANSFER_MAX;
         let (block, offset, length) = (BlockId(request.block), request.offset, request.length);
@@ -355,6 +367,8 @@ impl Service {
             header: Some(reply_header()),
             error: checked.err().map(|error| error.with("statistics")),
             block_services,
+            users_bytes: self.inner.users_bytes.load(Ordering::Relaxed),
+            upkeep_bytes: self.inner.upkeep_bytes.load(Ordering::Relaxed),
         }
     }
 
@@ -382,6 +396,16 @@ impl Service {
         Arc::clone(&self.inner.batches)
             .try_acquire_many_owned(permits)
             .map_err(|_| Refusal::new(BlockError::Busy, "too many blocks in flight"))
+    }
+
+    /// Counts a request for contents, so that janitors can yield to users (JA-18).
+    pub(crate) fn count_load(&self, header: Option<&pb::RequestHeader>, bytes: u64) {
+        const REQUEST_BYTES_MIN: u64 = 64 << 10;
+        let is_upkeep = header.is_some_and(|header| header.is_upkeep);
+        let count = if is_upkeep { &self.inner.upkeep_bytes } else { &self.inner.users_bytes };
+        if bytes > 0 {
+            count.fetch_add(bytes.max(REQUEST_BYTES_MIN), Ordering::Relaxed);
+        }
     }
 
     /// Checks what every request must have.

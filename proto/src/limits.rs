@@ -165,6 +165,8 @@ pub const CLASS_CLOUD: u8 = 255;
 pub const DISK_RESERVE_SHARE: u64 = 20;
 /// The longest block that a reserved place takes.
 pub const RESERVED_BLOCK_BYTES_MAX: u32 = 1 << 20;
+/// The most entries of `NewBlocks.busy` that count.
+pub const BUSY_DISKS_MAX: usize = 256;
 /// Every change of an eden file pushes its deadline this far out.
 pub const EDEN_DEADLINE: Duration = Duration::from_secs(3600);
 /// What died stays for this long, whatever policies say; clusters can be founded with another time.

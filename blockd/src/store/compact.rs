@@ -16,6 +16,7 @@ use eggs_blockd_core::recovery::VERIFY_BYTES;
 use eggs_proto::BlockId;
 use rustix::fs::{self as rfs, AtFlags};
 
+use super::arm::{STEP_BYTES, worth_reading};
 use super::incoming::Streamed;
 use super::segment::{Segment, WHOLE_BYTES_MAX, Whole};
 use super::{Claim, Store, StoreError, io_error, segment_name};
@@ -174,6 +175,9 @@ impl Store {
         let read = |at: u32, length: u32| from.file.read(u64::from(at), length as usize);
         let mut offset = 0;
         while offset < place.size {
+            if self.is_hard_disk() && offset.is_multiple_of(STEP_BYTES) {
+                self.load(&from.file, worth_reading(place, offset..offset + STEP_BYTES));
+            }
             let length = VERIFY_BYTES.min(place.size - offset);
             match read(extent.data_at + offset, length) {
                 Ok(bytes) => copy.write(offset, &bytes)?,

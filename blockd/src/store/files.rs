@@ -229,6 +229,24 @@ impl DiskFile {
         Ok((stat.st_size as u64, stat.st_blocks as u64 * 512))
     }
 
+    /// Whether all of a range is in the page cache. Unlike a read with `RWF_NOWAIT`, this does not make the disk seek.
+    pub fn is_cached(&self, range: std::ops::Range<u64>) -> bool {
+        use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
+        let page = rustix::param::page_size();
+        let start = range.start - range.start % page as u64;
+        let length = (range.end - start) as usize;
+        let mut pages = vec![0_u8; length.div_ceil(page)];
+        // SAFETY: the mapping is new, is never touched, and ends here. `pages` has a byte for each of its pages. rustix lacks `mincore`.
+        unsafe {
+            let mapped =
+                mmap(std::ptr::null_mut(), length, ProtFlags::empty(), MapFlags::SHARED, &self.file, start);
+            let Ok(mapped) = mapped else { return false };
+            libc::mincore(mapped, length, pages.as_mut_ptr());
+            let _ = munmap(mapped, length);
+        }
+        pages.iter().all(|page| page & 1 == 1)
+    }
+
     /// Tells the kernel how a range will be used.
     pub fn advise(&self, at: u64, length: u64, advice: rfs::Advice) {
         // The kernel may refuse the advice.

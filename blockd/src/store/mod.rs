@@ -14,6 +14,7 @@
 //! PATH                        itself is locked (flock) while a process has the disk
 //! ```
 
+mod arm;
 mod backups;
 mod books;
 mod compact;
@@ -196,6 +197,7 @@ pub struct Store {
     totals: Mutex<Totals>,
     small: Lane,
     large: Lane,
+    arm: arm::Arm,
     open: Mutex<OpenSegments>,
     next_segment: AtomicU64,
     /// Blocks that are being written, moved or erased. Only one thread does this for a block.

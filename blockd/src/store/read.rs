@@ -5,12 +5,13 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use eggs_blockd_core::Location;
 use eggs_blockd_core::record::{
-    Kind, PAGE_BYTES, RECORD_HEADER_BYTES, Record, crc_of_pages, pages_match, pages_of,
+    ALIGNED_BYTES_MIN, Kind, PAGE_BYTES, RECORD_HEADER_BYTES, Record, crc_of_pages, pages_match, pages_of,
 };
 use eggs_blockd_core::recovery::VERIFY_BYTES;
 use eggs_proto::{BlockError, BlockId, pb};
 use rustix::fs::Advice;
 
+use super::arm::{STEP_BYTES, worth_reading};
 use super::direct::Direct;
 use super::segment::Segment;
 use super::{Store, StoreError, io_error};
@@ -67,8 +68,16 @@ impl StoredBlock<'_> {
         let last_byte = at + u64::from(length.saturating_sub(1));
         if let Some(direct) = Direct::open(self.store, &self.segment, last_byte) {
             self.direct.get_or_init(|| direct);
-        } else {
+        } else if !self.store.is_hard_disk() {
             self.segment.file.advise(at, u64::from(length), Advice::WillNeed);
+        }
+    }
+
+    /// Has a hard disk read a range, its checksums and what is likely to follow, with one seek. Short blocks are left to the kernel,
+    /// whose read-ahead brings their neighbours.
+    fn load(&self, offset: u32, length: u32) {
+        if self.store.is_hard_disk() && self.place.size >= ALIGNED_BYTES_MIN {
+            self.store.load(&self.segment.file, worth_reading(self.place, offset..offset + length));
         }
     }
 
@@ -87,6 +96,7 @@ impl StoredBlock<'_> {
         if length == 0 {
             return Ok(Bytes::new());
         }
+        self.load(offset, length);
         let (first, last) = pages_of(offset, length);
         let pages = self.read_pages(first, &self.read_sums(first, last)?)?;
         let from = (offset % PAGE_BYTES) as usize;
@@ -104,6 +114,7 @@ impl StoredBlock<'_> {
             hasher.update(&bytes);
             return Ok((bytes, hasher.finalize()));
         }
+        self.load(offset, length);
         let (first, last) = pages_of(offset, length);
         let sums = self.read_sums(first, last)?;
         Ok((self.read_pages(first, &sums)?, crc_of_pages(crc, self.block, first, &sums)))
@@ -147,6 +158,7 @@ impl StoredBlock<'_> {
             return Ok(None);
         }
         let ((cell_first, cell_last), (first, last)) = (pages_of(cell, cell_size), pages_of(offset, length));
+        self.load(offset, length);
         let sums = self.read_sums(cell_first, cell_last)?;
         let sums_at = |page: u32| 4 * (page - cell_first) as usize;
         let pages = self.read_pages(first, &sums[sums_at(first)..sums_at(last)])?;
@@ -168,6 +180,7 @@ impl StoredBlock<'_> {
     /// # Errors
     /// Corrupt if it is not as it was written, or those of the disk.
     pub fn verify(&self) -> Result<(), StoreError> {
+        self.load(0, STEP_BYTES);
         let mut header = [0; RECORD_HEADER_BYTES];
         let offset = u64::from(self.place.offset);
         self.segment.file.read_exact(&mut header, offset).map_err(|error| self.unread(error))?;
@@ -182,6 +195,9 @@ impl StoredBlock<'_> {
         let mut hasher = crc32fast::Hasher::new();
         let mut offset = 0;
         while offset < self.place.size {
+            if offset.is_multiple_of(STEP_BYTES) {
+                self.load(offset, STEP_BYTES);
+            }
             let length = VERIFY_BYTES.min(self.place.size - offset);
             hasher.update(&self.read_at(offset, length)?);
             offset += length;

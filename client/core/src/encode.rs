@@ -113,6 +113,7 @@ impl Encoded {
     /// What to ask the shard to place.
     pub fn new_blocks(&self, storage_class: u8, avoid: Vec<u64>) -> pb::NewBlocks {
         pb::NewBlocks {
+            busy: Vec::new(),
             storage_class: u32::from(storage_class),
             data: self.layout.data() as u32,
             parity: self.layout.parity() as u32,

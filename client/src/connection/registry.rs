@@ -110,7 +110,7 @@ impl Shared {
         known: &mut pb::ClusterMapReply,
         timeout: Duration,
     ) -> Result<()> {
-        let op = pb::ClusterMap { with_keys: false, known_version: known.version, routes_only: true };
+        let op = pb::ClusterMap { known_version: known.version, routes_only: true, ..Default::default() };
         let answer = self.ask_for_map(op, timeout).await?;
         if !answer.unchanged {
             *known = answer;

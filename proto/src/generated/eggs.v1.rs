@@ -30,6 +30,9 @@ pub struct RequestHeader {
     pub passed_on: bool,
     #[prost(message, repeated, tag = "9")]
     pub tickets: ::prost::alloc::vec::Vec<Ticket>,
+    /// It is a janitor's, so no user waits for it.
+    #[prost(bool, tag = "633")]
+    pub is_upkeep: bool,
 }
 /// Travels with every reply.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3055,6 +3058,21 @@ pub struct ExtendEden {
     /// `span` takes the place of the one in progress, whose blocks become garbage.
     #[prost(bool, tag = "170")]
     pub instead: bool,
+    /// Level 5, with only `span`: it is the first span of a new eden file with the same cookie, for which the answer is. So a writer can have
+    /// several spans in progress (ADR 0087).
+    #[prost(bool, tag = "630")]
+    pub is_aside: bool,
+    /// Level 5, with only `certify`: the only span of `file` is appended to another eden file with the same cookie, and `file` ends.
+    #[prost(message, optional, tag = "631")]
+    pub joins: ::core::option::Option<JoinedFile>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinedFile {
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    /// Must be the end of that file so far.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
 }
 /// Completes the span in progress while its writer pauses, so that the shard counts it. The writer need not wait for the answer: its next
 /// request may certify the same span again. From level 3 on.
@@ -3117,6 +3135,9 @@ pub struct NewBlocks {
     /// unless the span comes `instead` of another one.
     #[prost(message, optional, tag = "600")]
     pub fitting: ::core::option::Option<Fitting>,
+    /// A disk for each block that the writer is sending now. Among places that are as safe, others are preferred.
+    #[prost(fixed64, repeated, tag = "632")]
+    pub busy: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NewBlock {
@@ -6892,6 +6913,9 @@ pub struct ClusterMap {
     /// stays the same while the cluster is busy. Registries of earlier versions send the whole map.
     #[prost(bool, tag = "3")]
     pub routes_only: bool,
+    /// The asker can complete an answer with `kept` from the map that it has.
+    #[prost(bool, tag = "636")]
+    pub takes_changes: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoreInfo {
@@ -7188,6 +7212,9 @@ pub struct ClusterMapReply {
     /// Level 5: a version has had an object lock or a legal hold, so servers ask before they move a directory (AllowMove).
     #[prost(bool, tag = "620")]
     pub has_object_locks: bool,
+    /// If set, `stores`, `groups` and `block_services` have only the rows that have changed since `known_version`.
+    #[prost(message, optional, tag = "637")]
+    pub kept: ::core::option::Option<KeptRows>,
 }
 /// What the leaders of all shards have counted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7641,7 +7668,7 @@ pub struct JanitorTask {
     /// Snapshots that policies ask for, and the registry has refused because there are too many.
     #[prost(uint64, tag = "16")]
     pub snapshots_missing: u64,
-    /// Of collection, whose time depends on names and not on bytes. 0: not known.
+    /// Of collection, whose time depends on names, and of repair, which ends with its slowest janitor. 0: not known.
     #[prost(uint64, tag = "17")]
     pub seconds_left: u64,
     /// Of spreading below level 3, where no shard counts: files may depend on one failure domain until a round has ended.
@@ -8871,6 +8898,17 @@ pub struct UsualLayouts {
     #[prost(uint32, tag = "3")]
     pub disks: u32,
 }
+/// An entry for each row of the map. 0: the row is in the answer. Otherwise it is the asker's row at that place, and this is its
+/// `last_seen`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptRows {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub stores: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, repeated, tag = "2")]
+    pub groups: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, repeated, tag = "3")]
+    pub block_services: ::prost::alloc::vec::Vec<u64>,
+}
 /// What a store holds: one data directory of a daemon. Its id is made with the directory; an empty disk in
 /// the place of an old one is another store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -9864,6 +9902,11 @@ pub struct BlockStatsReply {
     pub error: ::core::option::Option<Error>,
     #[prost(message, repeated, tag = "3")]
     pub block_services: ::prost::alloc::vec::Vec<BlockServiceStats>,
+    /// What users and janitors have asked this daemon to read and write since it started. A short request counts as 64 KiB.
+    #[prost(uint64, tag = "634")]
+    pub users_bytes: u64,
+    #[prost(uint64, tag = "635")]
+    pub upkeep_bytes: u64,
 }
 /// Generated client implementations.
 #[cfg(feature = "rpc")]

@@ -68,6 +68,7 @@ impl Health {
         }
         drives::mark_slow(&mut block_services);
         let mut map = pb::ClusterMapReply {
+            kept: None,
             layouts: knows_drives.then(|| Hardware::new(&block_services, meta.losses).layouts()),
             spans: (meta.level >= LEVEL_PLACEHOLDERS).then(|| self.spans(&groups, &block_services, now)),
             stores: stores.collect(),

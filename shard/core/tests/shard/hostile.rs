@@ -50,6 +50,7 @@ fn new_spans() -> impl Strategy<Value = Option<pb::NewSpan>> {
                 let block = pb::NewBlock { crc: 1, cell_crcs: vec![2] };
                 let blocks = vec![block; blocks];
                 Some(pb::new_span::Body::Blocks(pb::NewBlocks {
+                    busy: vec![1, 1, u64::MAX],
                     storage_class,
                     data,
                     parity,

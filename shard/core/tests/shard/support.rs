@@ -420,6 +420,7 @@ pub fn blocks_span(offset: u64, size: u32, crc: u32, data: u32, parity: u32) -> 
         size,
         crc,
         body: Some(pb::new_span::Body::Blocks(pb::NewBlocks {
+            busy: Vec::new(),
             storage_class: 3,
             data,
             parity,

@@ -70,6 +70,7 @@ impl Requests {
                 0 => new_span::Body::Zeros(pb::Done {}),
                 1 => new_span::Body::Inline(this.bytes()),
                 _ => new_span::Body::Blocks(pb::NewBlocks {
+                    busy: vec![0, u64::MAX],
                     storage_class: this.rng.random_range(0..5),
                     data: this.rng.random_range(0..6),
                     parity: this.rng.random_range(0..6),

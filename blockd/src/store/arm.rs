@@ -1,0 +1,112 @@
+//! Reads from hard disks, where a seek costs as much as a megabyte and a half (ADR 0087).
+//!
+//! The kernel's read-ahead begins with short requests, and serves all readers in turns. So a range is first brought into the page cache
+//! as a whole. Only two long ranges are in the disk's queue at a time, so a short read does not wait behind a whole scan.
+
+use std::ops::Range;
+
+use eggs_blockd_core::Location;
+use eggs_proto::limits::CLASS_HDD;
+use parking_lot::{Condvar, Mutex};
+use rustix::fs::Advice;
+
+use super::{DiskFile, Store};
+
+/// What is read after one seek. That takes about 20 ms.
+pub(super) const STEP_BYTES: u32 = 4 << 20;
+/// Ranges from this length on wait for their turn.
+const LONG_BYTES: u32 = 512 << 10;
+/// One is being read, and the disk knows the next.
+const LONG_READS_MAX: u64 = 2;
+/// The kernel cuts an advice down to the longest request of the disk or its read-ahead, which is rarely less than this.
+const ADVICE_BYTES: u64 = 1 << 20;
+
+/// The long reads of one disk, in the order of their arrival.
+#[derive(Debug, Default)]
+pub(super) struct Arm {
+    counts: Mutex<Counts>,
+    has_moved: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    arrived: u64,
+    ended: u64,
+}
+
+impl Arm {
+    fn in_turn(&self, read: impl FnOnce()) {
+        let mut counts = self.counts.lock();
+        counts.arrived += 1;
+        let number = counts.arrived;
+        self.has_moved.wait_while(&mut counts, |counts| number > counts.ended + LONG_READS_MAX);
+        drop(counts);
+        read();
+        self.counts.lock().ended += 1;
+        self.has_moved.notify_all();
+    }
+}
+
+impl Store {
+    /// The segment of a block, and its offset there.
+    pub fn position(&self, block: eggs_proto::BlockId) -> Option<(u32, u32)> {
+        self.books.lock().index.get(block).map(|place| (place.segment, place.offset))
+    }
+
+    pub fn is_hard_disk(&self) -> bool {
+        self.identity().storage_class == CLASS_HDD
+    }
+
+    /// Brings a range of a segment into the page cache. Errors are left to the read that follows.
+    pub(super) fn load(&self, file: &DiskFile, range: Range<u32>) {
+        let is_long = range.len() >= LONG_BYTES as usize;
+        let Range { start, end } = u64::from(range.start)..u64::from(range.end);
+        let ask = || {
+            for at in (start..end).step_by(ADVICE_BYTES as usize) {
+                file.advise(at, ADVICE_BYTES.min(end - at), Advice::WillNeed);
+            }
+        };
+        if !is_long {
+            ask();
+        } else if !file.is_cached(start..end) {
+            self.arm.in_turn(|| {
+                ask();
+                let _ = rustix::io::pread(file, &mut [0], end - 1);
+            });
+        }
+    }
+}
+
+/// What to read of a record for `wanted` bytes of its block, as offsets in the segment. Its checksums lie just before its first step. A long
+/// read goes on to the end of its step, since its reader will ask for that next. So does one at the start of a block of a photo's size.
+pub(super) fn worth_reading(place: Location, wanted: Range<u32>) -> Range<u32> {
+    let extent = place.extent();
+    let goes_on = wanted.len() >= LONG_BYTES as usize || wanted.start == 0 && place.size <= STEP_BYTES / 2;
+    let end = if goes_on { wanted.end.next_multiple_of(STEP_BYTES) } else { wanted.end };
+    let start = if wanted.start < LONG_BYTES { extent.offset } else { extent.data_at + wanted.start };
+    start..extent.data_at + end.min(place.size)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_reads_and_short_blocks_are_read_further_than_asked() {
+        // In KiB of the block. `None`: from the record's header.
+        for (size, wanted, start, end) in [
+            (768, 0..256, None, 768),
+            (16384, 0..4, None, 4),
+            (16384, 0..512, None, 4096),
+            (16384, 5000..5256, Some(5000), 5256),
+            (6000, 4096..4608, Some(4096), 6000),
+        ] {
+            let place = Location { segment: 0, offset: 640, size: size << 10, crc: 0 };
+            let at = |kib: u32| place.extent().data_at + (kib << 10);
+            assert_eq!(
+                worth_reading(place, wanted.start << 10..wanted.end << 10),
+                start.map_or(640, at)..at(end)
+            );
+        }
+    }
+}
