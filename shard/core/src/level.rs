@@ -71,7 +71,7 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 21] = [
+    const STEPS: [(u32, Take); 22] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -93,6 +93,7 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
         (LEVEL_NEEDS, take_versions),
         (LEVEL_DRIVES, take_fitting),
         (LEVEL_DRIVES, take_key_states),
+        (LEVEL_DRIVES, take_spans_aside),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -103,6 +104,13 @@ enum Addition {
     Parts(Option<&'static str>),
     /// The operation itself.
     All(&'static str),
+}
+
+/// The part of level 5 that lets a writer have several spans in progress.
+fn take_spans_aside(op: &mut Op) -> Addition {
+    let Op::ExtendEden(op) = op else { return Addition::Parts(None) };
+    let is_aside = take(&mut op.is_aside) | op.joins.take().is_some();
+    Addition::Parts(is_aside.then_some("several spans in progress"))
 }
 
 /// The part of level 5 that keeps versions at their keys.

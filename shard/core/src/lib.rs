@@ -77,6 +77,8 @@
 //! - **SH-32** A fitted span is placed with one block on a drive, and so that it survives a failure domain if three take blocks. Its parity
 //!   is below the cluster's goal only if too few drives take blocks, whatever room they have. Only a fitted span is refitted.
 //! - **SH-33** From level 5 on, an entry whose inode goes to another key, or is undeleted, says so and keeps its state as a version.
+//! - **SH-34** A span that was placed aside joins a file with the same cookie, at its end, and with the proofs of all its blocks. Its own
+//!   eden file gives the blocks up in the same step.
 //!
 //! Of totals (`tally`, [`totals`]):
 //!

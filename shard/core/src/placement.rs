@@ -10,7 +10,7 @@
 //!    reserve of its own, which nothing gets (BL-10).
 //! 6. Among equals the choice is random, weighted by free space, so that disks come to be equally full. But none is more
 //!    than [`EAGERNESS_MAX`] times as likely as another: new data is what is read most, and an empty disk among full ones
-//!    would have to serve all of it. A slow one has less weight.
+//!    would have to serve all of it. A slow one has less weight. So have the domains and disks to which the writer is sending most.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +24,11 @@ use crate::cluster::{Candidate, Cluster, Domain};
 /// See the top of the file. Four new disks beside forty full ones still get a fair part of all writes.
 const EAGERNESS_MAX: u64 = 8;
 
+/// Each block that the writer is sending to a domain or a disk, beyond the least, makes it this many times less likely …
+const BUSY_FACTOR: u64 = 32;
+/// … up to this many blocks.
+const BUSY_BLOCKS_MAX: usize = 3;
+
 /// What to place.
 pub(crate) struct Wanted<'a> {
     pub pool: Pool,
@@ -33,6 +38,8 @@ pub(crate) struct Wanted<'a> {
     pub holding: &'a [u64],
     /// Services not to use.
     pub avoid: &'a [u64],
+    /// As in `NewBlocks`.
+    pub busy: &'a [u64],
     /// When there are any: no others.
     pub only: &'a [u64],
     /// Blocks of the span that a failure domain may have at most.
@@ -51,6 +58,7 @@ impl Wanted<'_> {
             block_size,
             holding: &[],
             avoid: &[],
+            busy: &[],
             only: &[],
             per_domain: usize::MAX,
             is_fitted: false,
@@ -100,13 +108,24 @@ pub(crate) fn choose(
     let least_weight = usable().map(free_mib).max().unwrap_or(0) / EAGERNESS_MAX;
     let dues = cluster.hardware.dues(wanted.pool, wanted.blocks + wanted.holding.len(), wanted.per_domain);
     let mut domains: BTreeMap<Domain, Free> = BTreeMap::new();
+    let mut busy_domains = BTreeMap::<Domain, usize>::new();
+    for service in wanted.busy.iter().filter_map(|disk| cluster.services.get(disk)) {
+        *busy_domains.entry(service.domain).or_default() += 1;
+    }
+    let load = |service: &Candidate| {
+        busy_domains
+            .get(&service.domain)
+            .map_or(0, |blocks| blocks + usize::from(wanted.busy.contains(&service.id.0)))
+    };
+    let least_load = usable().map(load).min().unwrap_or(0);
     for service in usable() {
+        let idleness = BUSY_FACTOR.pow(BUSY_BLOCKS_MAX.saturating_sub(load(service) - least_load) as u32);
         let share = if service.is_slow { SLOW_SHARE.into() } else { 1 };
         domains.entry(service.domain).or_default().candidates.push(Weighed {
             id: service.id.0,
             drive: service.drive,
             on_drive: 0,
-            weight: free_mib(service).max(least_weight).div_ceil(share),
+            weight: free_mib(service).max(least_weight).div_ceil(share).min(u32::MAX.into()) * idleness,
             is_due: dues.drives.contains(&service.drive) && !service.is_slow,
             roomy: wanted.has_room(service),
         });

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use eggs_machine::{ByRef, Table, TableError};
 use eggs_proto::hardware::{Pool, Request};
 use eggs_proto::limits::{
-    BATCH_OPS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX,
+    BATCH_OPS_MAX, BUSY_DISKS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX,
 };
 use eggs_proto::pb::swap_span::Change as SpanChange;
 use eggs_proto::pb::write_op::Op;
@@ -234,10 +234,15 @@ impl Preparation<'_> {
         let Some(pb::new_span::Body::Blocks(blocks)) = &mut new.body else { return Ok(()) };
         let pb::NewBlocks { storage_class, data, parity, .. } = *blocks;
         let avoid = std::mem::take(&mut blocks.avoid);
+        let mut busy = std::mem::take(&mut blocks.busy);
+        busy.truncate(BUSY_DISKS_MAX);
         let spills = std::mem::take(&mut blocks.spills);
         let block_size = span::block_size(blocks.stripes, blocks.cell_size);
-        let mut wanted =
-            Wanted { avoid: &avoid, ..Wanted::new(storage_class, blocks.blocks.len(), block_size) };
+        let mut wanted = Wanted {
+            avoid: &avoid,
+            busy: &busy,
+            ..Wanted::new(storage_class, blocks.blocks.len(), block_size)
+        };
         if let Some(mut limits) = blocks.fitting {
             let hardware = &self.cluster.hardware;
             if spills {

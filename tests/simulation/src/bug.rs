@@ -288,6 +288,8 @@ bugs! {
     DropForgetsCopy = "drop-forgets-copy", caught by Tiers, seed 1 of Tiers;
     /// What a span had on disks before it spilled is not listed to be erased.
     SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 5 of Tiers;
+    /// The eden file of a span that has joined its file still lists the blocks, as garbage.
+    JoinKeepsBlocks = "join-keeps-blocks", caught by Blocks, seed 1 of Wide;
     /// Totals are dated when they are sent, so old ones overwrite newer ones.
     OldTotalsWin = "old-totals-win", caught by Totals, seed 2;
     /// An inode counts as propagated once its own directory has its report.
@@ -644,6 +646,17 @@ fn spoil_after<T: Table + ?Sized>(
             let key = eden_key(InodeId(swap.eden));
             if row(tx, &key)?.is_some_and(|row: pb::EdenRow| row.expired && row.replacement.is_none()) {
                 tx.delete(key)?;
+            }
+        }
+        (Bug::JoinKeepsBlocks, &Op::ExtendEden(pb::ExtendEden { file, cookie, joins: Some(joined), .. })) => {
+            let pending =
+                rows(tx, &id_key(SPAN, joined.file))?.pop().and_then(|(_, span)| pb::Span::decode(span).ok());
+            let key = eden_key(InodeId(file));
+            if tx.get(&key)?.is_none() {
+                tx.put(
+                    key,
+                    pb::EdenRow { cookie, pending, expired: true, ..Default::default() }.encode_to_vec(),
+                )?;
             }
         }
         (Bug::SwapBringsPieces, Op::SwapContents(swap)) => loans::borrow_back(tx, InodeId(swap.file))?,

@@ -70,6 +70,8 @@ pub enum WorkloadKind {
     Versions,
     /// Files whose layouts follow the drives, while those are lost, drained and added
     Drives,
+    /// Names, and files whose writers have several spans in progress
+    Wide,
 }
 
 impl WorkloadKind {

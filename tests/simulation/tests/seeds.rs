@@ -107,6 +107,12 @@ fn drives_are_lost_while_layouts_change() {
     assert!(reports.iter().any(|report| has_refitted(report) && report.disks_lost > 0));
 }
 
+#[test]
+fn spans_join_their_files_among_faults() {
+    let options = Options { workload: WorkloadKind::Wide, operations: 400, shards: 3, ..Options::default() };
+    assert!(run_seeds(&options, &SEEDS).iter().any(|report| report.crashes > 0));
+}
+
 fn run_seeds(options: &Options, seeds: &[u64]) -> Vec<Report> {
     let Options { workload, operations, shards, .. } = options;
     let reports = Mutex::new(Vec::new());

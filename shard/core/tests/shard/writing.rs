@@ -459,3 +459,51 @@ fn a_batch_publishes_many() {
     }
     shard.verify();
 }
+
+#[test]
+fn a_span_aside_joins_its_own_file_once_in_order_and_with_its_proofs() {
+    let mut shard = Shard::at_level(limits::LEVEL_DRIVES);
+    let first = eden(shard.ok(start(ROOT, Some(blocks_span(0, 9000, 1, 4, 2)))));
+    let stranger = eden(shard.ok(start(ROOT, None)));
+    let of_file = pb::ExtendEden { file: first.file, cookie: first.cookie, ..Default::default() };
+    let place =
+        pb::ExtendEden { span: Some(blocks_span(0, 9000, 2, 4, 2)), is_aside: true, ..of_file.clone() };
+    let [second, third] = [(); 2].map(|()| eden(shard.ok(Op::ExtendEden(place.clone()))));
+    let certify =
+        |span: &pb::EdenReply| Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&span.blocks) });
+    let join = |span: &pb::EdenReply, file, offset| pb::ExtendEden {
+        file: span.file,
+        certify: certify(span),
+        joins: Some(pb::JoinedFile { file, offset }),
+        ..of_file.clone()
+    };
+    assert_eq!(shard.refused(Op::ExtendEden(join(&second, first.file, 0))), ShardError::BadSpan);
+    shard.ok(Op::ExtendEden(pb::ExtendEden { certify: certify(&first), ..of_file.clone() }));
+    let next = join(&second, first.file, 9000);
+    for (op, expected) in [
+        (join(&third, first.file, 18_000), ShardError::BadSpan),
+        (join(&second, second.file, 0), ShardError::BadSpan),
+        (join(&second, stranger.file, 0), ShardError::NotWriter),
+        (pb::ExtendEden { certify: certify(&third), ..next.clone() }, ShardError::BadProof),
+        (pb::ExtendEden { certify: None, ..next.clone() }, ShardError::BadSpan),
+        (pb::ExtendEden { is_aside: true, ..next.clone() }, ShardError::Malformed),
+        (pb::ExtendEden { cookie: stranger.cookie, ..place.clone() }, ShardError::NotWriter),
+    ] {
+        assert_eq!(shard.refused(Op::ExtendEden(op.clone())), expected, "{op:?}");
+    }
+    shard.ok(Op::ExtendEden(next.clone()));
+    assert_eq!(shard.refused(Op::ExtendEden(next)), ShardError::NotWriter);
+    shard.ok(Op::ExtendEden(join(&third, first.file, 18_000)));
+    let mut sum = crc32fast::Hasher::new();
+    for crc in [1, 2, 2] {
+        sum.combine(&crc32fast::Hasher::new_with_initial_len(crc, 9000));
+    }
+    shard.ok(crate::support::publish(&first, None, "file", 27_000, sum.finalize()));
+    assert_eq!(Vec::from_iter(shard.spans(first.file).iter().map(|span| span.offset)), [0, 9000, 18_000]);
+    assert_eq!(shard.garbage(), []);
+    shard.verify();
+    assert_eq!(
+        Shard::at_level(limits::LEVEL_NEEDS).refused(Op::ExtendEden(place)),
+        ShardError::UnsupportedVersion
+    );
+}

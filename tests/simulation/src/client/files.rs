@@ -23,7 +23,7 @@ use crate::kernel::{MILLISECOND, Rpc, SECOND};
 use crate::nodes::{decode, encode, request_header};
 
 /// In percent: spans of which a block is moved to another disk before their writer has certified them.
-const MOVED: u32 = 10;
+pub(super) const MOVED: u32 = 10;
 /// In percent: files that go to the bucket at once, if their writer uses one.
 const IN_CLOUD: u32 = 15;
 /// A writer that can spill waits this long for other disks.
@@ -174,8 +174,11 @@ impl Calls {
             return Ok(Some(linked));
         }
         let (start, last) = (file.directory, file.abandon_after);
-        let written =
-            self.write_spans(start, file.attributes, file.contents, &policies(), last, until).await?;
+        let written = if self.writes_aside() {
+            Box::pin(self.write_aside(file, until)).await?
+        } else {
+            self.write_spans(start, file.attributes, file.contents, &policies(), last, until).await?
+        };
         let Some(Written { eden, certify, size }) = written else { return Ok(None) };
         let link = Op::LinkEden(pb::LinkEden {
             file: eden.file,
@@ -271,7 +274,7 @@ impl Calls {
     }
 
     /// A block of a span of a file in writing is moved, as from a disk that is to be emptied. Its writer notices nothing.
-    async fn move_written(&self, eden: &pb::EdenReply, until: u64) -> Result<(), FileError> {
+    pub(super) async fn move_written(&self, eden: &pb::EdenReply, until: u64) -> Result<(), FileError> {
         let file = InodeId(eden.file);
         let op = pb::GetSpans { file: file.0, offset: 0, limit: 0, in_writing: true, knows_pieces: true };
         let janitor = self.with_secret();
@@ -319,7 +322,7 @@ impl Calls {
         }
     }
 
-    async fn write_blocks(
+    pub(super) async fn write_blocks(
         &self,
         directory: InodeId,
         prepared: &Prepared,

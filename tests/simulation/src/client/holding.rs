@@ -84,19 +84,21 @@ impl Workload {
             let workload = self;
             let seen = &seen;
             let rivals = Names::new();
-            Session {
-                workload,
-                seen,
-                directory,
-                holds,
-                running,
-                timer: None,
-                states,
-                rivals,
-                size: 0,
-                began,
-            }
-            .run()
+            Box::pin(
+                Session {
+                    workload,
+                    seen,
+                    directory,
+                    holds,
+                    running,
+                    timer: None,
+                    states,
+                    rivals,
+                    size: 0,
+                    began,
+                }
+                .run(),
+            )
             .await;
         }
         seen.take()

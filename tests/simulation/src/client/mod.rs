@@ -6,6 +6,7 @@
 
 pub(crate) mod access;
 mod alone;
+mod aside;
 mod backing;
 mod borrowing;
 pub(crate) mod calls;
