@@ -33,6 +33,7 @@ pub mod lineage;
 pub mod locked;
 mod log_requests;
 pub mod mac;
+pub mod map_changes;
 mod message;
 pub mod names;
 mod operations;

@@ -5,12 +5,14 @@
 //!
 //! A new field of the map needs no line here. It is part of the whole map and of its version, and not of the routes.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_machine::{ByRef, Table, TableError, group};
-use eggs_proto::limits::STALE_AFTER;
+use eggs_proto::limits::{CLOCK_OFFSET_MAX, STALE_AFTER};
+use eggs_proto::map_changes::{RowHashes, shorten};
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{Message, Time, pb};
 
@@ -19,6 +21,8 @@ use crate::health::Health;
 
 /// A map is built again after this time, because silence changes it, too.
 const MAP_REUSED_FOR: Duration = Duration::from_millis(200);
+/// Versions for whose holders only the changed rows are sent. A watcher asks every five seconds.
+const VERSIONS_KEPT: usize = 64;
 
 /// The map as it was built at one moment.
 #[derive(Debug)]
@@ -27,6 +31,8 @@ pub struct SharedMap {
     routes: pb::ClusterMapReply,
     /// Of the block services of `whole`, in their order (RG-8).
     keys: Vec<Bytes>,
+    /// The last versions of `whole`, this one first.
+    versions: VecDeque<(u64, Arc<RowHashes>)>,
 }
 
 /// The last map that was built, and what has happened since.
@@ -89,7 +95,12 @@ impl Health {
         {
             return Ok(Arc::clone(map));
         }
-        let map = Arc::new(SharedMap::of(self.map(view, now, true)?));
+        let mut map = SharedMap::of(self.map(view, now, true)?);
+        let earlier = self.last_map.built.iter().flat_map(|(last, _)| &last.versions);
+        map.versions.extend(
+            earlier.filter(|(version, _)| *version != map.whole.version).take(VERSIONS_KEPT).cloned(),
+        );
+        let map = Arc::new(map);
         let (built, builds) = (Some((Arc::clone(&map), applied)), self.last_map.builds + 1);
         self.last_map = LastMap { built, has_reports: false, builds };
         Ok(map)
@@ -116,11 +127,14 @@ impl Health {
 
 impl SharedMap {
     fn of(mut whole: pb::ClusterMapReply) -> SharedMap {
+        // A key counts too: a restored disk brings its own back, and nothing else of its row may change then.
+        let timeless = without_times(whole.clone());
         let keys = whole.block_services.iter_mut().map(|info| std::mem::take(&mut info.key)).collect();
         let mut routes = routes(&whole);
         routes.version = version(routes.clone());
-        whole.version = version(without_times(whole.clone()));
-        SharedMap { whole, routes, keys }
+        let hashes = Arc::new(RowHashes::of(&timeless));
+        whole.version = version(timeless);
+        SharedMap { versions: [(whole.version, hashes)].into(), whole, routes, keys }
     }
 
     /// Whether the caller has this map already.
@@ -144,6 +158,10 @@ impl SharedMap {
         let mut map = pb::ClusterMapReply { now: now.0, ..form.clone() };
         if op.with_keys {
             map.block_services.iter_mut().zip(&self.keys).for_each(|(info, key)| info.key = key.clone());
+        }
+        let known = self.versions.iter().find(|(version, _)| *version == op.known_version);
+        if let Some((_, known)) = known.filter(|_| op.takes_changes && !op.routes_only) {
+            shorten(&mut map, &self.versions[0].1, known);
         }
         map
     }
@@ -204,7 +222,10 @@ fn without_times(mut map: pb::ClusterMapReply) -> pb::ClusterMapReply {
     reports::without_times(&mut map);
     map.now = 0;
     for store in &mut map.stores {
-        (store.last_seen, store.clock_offset, store.clock_lead) = (0, 0, 0);
+        // Watchers keep a row until it changes, and must learn of a wrong clock.
+        store.last_seen = 0;
+        store.clock_offset /= CLOCK_OFFSET_MAX.as_nanos() as i64;
+        store.clock_lead /= CLOCK_OFFSET_MAX.as_nanos() as u64;
     }
     for disk in &mut map.block_services {
         (disk.last_seen, disk.available_bytes) = (0, about(disk.available_bytes));
@@ -234,6 +255,33 @@ fn version(map: pb::ClusterMapReply) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_watcher_gets_a_row_whose_key_alone_has_changed() {
+        let [known, mut map] = ["", "new"].map(|key| {
+            let disk = |id, key: &'static str| pb::BlockServiceInfo {
+                id,
+                last_seen: 1,
+                key: key.into(),
+                ..Default::default()
+            };
+            SharedMap::of(pb::ClusterMapReply {
+                block_services: vec![disk(1, "same"), disk(2, key)],
+                ..Default::default()
+            })
+        });
+        map.versions.extend(known.versions);
+        let op = pb::ClusterMap {
+            known_version: known.whole.version,
+            with_keys: true,
+            takes_changes: true,
+            routes_only: false,
+        };
+        assert_eq!(
+            Vec::from_iter(map.answer(&op, Time(1)).block_services.into_iter().map(|disk| disk.key)),
+            ["new"]
+        );
+    }
 
     #[test]
     fn a_map_is_another_when_something_is_and_not_for_a_little_less_room() {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use eggs_proto::map_changes;
 use eggs_proto::pb;
+use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -69,10 +71,21 @@ async fn watch_map(
     // A cluster that starts changes quickly, so ask again soon after a change, and less often when nothing changes.
     let (began, mut pause) = (Instant::now(), EAGER);
     loop {
-        let known_version = sender.borrow().version;
-        let answer =
-            registry.round(&Op::Map(pb::ClusterMap { with_keys, known_version, ..Default::default() })).await;
-        match answer.and_then(|answer| registry.learned(answer)) {
+        let known = Arc::clone(&sender.borrow());
+        let op = pb::ClusterMap {
+            with_keys,
+            known_version: known.version,
+            takes_changes: true,
+            routes_only: false,
+        };
+        let answer = match registry.round(&Op::Map(op)).await {
+            Ok(Answer::Map(changes)) => match map_changes::complete(changes, &known) {
+                Some(map) => registry.learned(Answer::Map(map)),
+                None => registry.map(with_keys).await,
+            },
+            other => other.and_then(|answer| registry.learned(answer)),
+        };
+        match answer {
             Ok(map) if map.unchanged => {
                 complaints = Complaints::default();
                 pause = (pause * 2).min(AT_REST);
@@ -80,7 +93,7 @@ async fn watch_map(
             Ok(map) => {
                 complaints = Complaints::default();
                 let same = heard && same_members(&sender.borrow(), &map);
-                pause = if same { (pause * 2).min(AT_REST) } else { eager(began.elapsed()) };
+                pause = if same { (pause * 2).min(AT_REST) } else { eager(began.elapsed()) * crowd(&map) };
                 heard = true;
                 sender.send_replace(Arc::new(map));
             }
@@ -99,6 +112,13 @@ async fn watch_map(
             () = stop.cancelled() => return,
         }
     }
+}
+
+/// By how much a large cluster asks less eagerly, since all its daemons hear the same news.
+fn crowd(map: &pb::ClusterMapReply) -> u32 {
+    /// Those of three hosts.
+    const STORES: usize = 9;
+    (map.stores.len() / STORES).clamp(1, 20) as u32
 }
 
 /// Whether two maps have the same daemons, groups and disks in the same condition, regardless of loads, counters and
