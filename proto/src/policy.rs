@@ -23,6 +23,11 @@ pub const DEFAULT_MIRROR_BYTES: u32 = 64 << 10;
 pub const DEFAULT_SPAN_BYTES: u32 = 64 << 20;
 pub const DEFAULT_CELL_BYTES: u32 = 256 << 10;
 
+/// Fitted spans up to this size are mirrored. A hard disk reads 256 KiB in a sixth of the time of a seek, and a stripe costs four seeks.
+pub fn mirror_bytes_max(storage_class: u32) -> u32 {
+    if storage_class == u32::from(crate::limits::CLASS_HDD) { 256 << 10 } else { DEFAULT_MIRROR_BYTES }
+}
+
 /// What holds below level 5 where nothing is set: every field is present but `retention`, whose words [`crate::retention`] inherits.
 pub fn defaults() -> Policies {
     Policies {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::limits::DISK_RESERVE_SHARE;
-use crate::policy::DEFAULT_MIRROR_BYTES;
+use crate::policy::mirror_bytes_max;
 use crate::{flags, pb};
 
 /// The number by which shards know a failure domain.
@@ -111,7 +111,7 @@ pub fn shape_on_drives<D: Ord>(
         on_disks: several(on_disk.values()),
         on_drives: if on_drive.len() < on_disk.len() { several(on_drive.values()) } else { Vec::new() },
         fit: blocks.fit().into(),
-        is_small: blocks.fit() != pb::Fit::Exact && span.size <= DEFAULT_MIRROR_BYTES,
+        is_small: blocks.fit() != pb::Fit::Exact && span.size <= mirror_bytes_max(span.storage_class),
     };
     let needed = in_domain.into_iter().filter(|&(_, count)| blocks.parity > 0 && count > blocks.parity);
     Some((shape, needed.filter_map(|(domain, _)| domain.ok()).collect()))

@@ -47,7 +47,7 @@ impl Kind {
             fit: layout.fit(),
             parity_min: layout.fitting().map_or(0, |fitting| fitting.parity_min),
             is_small: layout.fitting().is_some()
-                && layout.capacity() <= eggs_proto::policy::DEFAULT_MIRROR_BYTES as usize,
+                && layout.capacity() <= eggs_proto::policy::mirror_bytes_max(storage_class.into()) as usize,
         })
     }
 

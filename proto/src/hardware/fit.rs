@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Disk, FLASH, HDD, Hardware, Pool, Protection};
 use crate::limits::{CELL_BYTES_MIN, DATA_BLOCKS_MAX};
 use crate::pb;
-use crate::policy::{DEFAULT_CELL_BYTES, DEFAULT_MIRROR_BYTES, DEFAULT_SPAN_BYTES};
+use crate::policy::{DEFAULT_CELL_BYTES, DEFAULT_MIRROR_BYTES, DEFAULT_SPAN_BYTES, mirror_bytes_max};
 
 /// Stripes have this many data blocks if there are enough drives, or twice their parity if that is more.
 const DATA_BLOCKS: u32 = 4;
@@ -35,7 +35,13 @@ impl Request<'_> {
     }
 
     fn is_small(&self) -> bool {
-        self.size <= DEFAULT_MIRROR_BYTES
+        // A refit keeps the stripe that it has chosen for a span from another class.
+        let most = if self.fitting.data_min > 1 {
+            DEFAULT_MIRROR_BYTES
+        } else {
+            mirror_bytes_max(self.storage_class)
+        };
+        self.size <= most
     }
 
     /// With the padding of the usual cells, and two pages for what a disk stores beside the block.

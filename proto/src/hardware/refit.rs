@@ -3,7 +3,7 @@
 use super::fit::data_max;
 use super::{Fitted, Hardware, Pool, Protection, Request, default_losses};
 use crate::pb;
-use crate::policy::DEFAULT_MIRROR_BYTES;
+use crate::policy::mirror_bytes_max;
 
 impl pb::Shape {
     pub fn is_fitted(&self) -> bool {
@@ -23,7 +23,7 @@ impl pb::Shape {
 
     /// A size that its spans may have, and that needs next to no room.
     pub fn nominal_size(&self) -> u32 {
-        DEFAULT_MIRROR_BYTES + u32::from(!self.is_small)
+        mirror_bytes_max(self.storage_class) + u32::from(!self.is_small)
     }
 }
 

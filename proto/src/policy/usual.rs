@@ -87,6 +87,9 @@ impl pb::Layouts {
             let class = block.and_then(|block| class_for(block, rule.max_size / rule.data));
             let usual = class.and_then(|class| self.of_class(class)).or(self.any_class).unwrap_or_default();
             let usual = if rule.max_size <= DEFAULT_MIRROR_BYTES { usual.small } else { usual.large };
+            if let Some(usual) = usual {
+                rule.max_size = rule.max_size.max(super::mirror_bytes_max(usual.storage_class));
+            }
             let blocks = usual.map_or(rule.data + rule.parity, pb::SpanLayout::blocks);
             rule.parity = usual.map_or(rule.parity, |usual| usual.parity).max(parity_min);
             rule.data = blocks.saturating_sub(rule.parity).max(1);
