@@ -19,9 +19,12 @@ use crate::schema::{self, groups_of};
 
 /// The most groups of a kind that change their members at the same time: each change costs a snapshot.
 const CHANGES_AT_ONCE: usize = 64;
-/// The same for changes that only balance the load, which have no hurry.
+/// The same for changes that only balance the load, which have no hurry, for each store that has too few replicas.
 const MOVES_AT_ONCE: usize = 8;
-/// The most leaders that move at the same time: each move costs the group a moment.
+/// Stores that share a group exchange heartbeats. One with this many peers gets no more if there is a choice, so that an idle host costs
+/// no more in a larger cluster. When it fails, its work still spreads over all of them.
+const PEERS_ENOUGH: usize = 6;
+/// The most leaders that move at the same time, or two for each store if that is more: each move costs the group a moment.
 const TRANSFERS_AT_ONCE: usize = 8;
 /// Stores are balanced if their numbers of replicas differ by at least this much.
 const UNEVEN_REPLICAS: usize = 2;
@@ -167,6 +170,8 @@ struct Plan {
     /// For each store, the wanted number of replicas, or of groups that it should lead.
     load: BTreeMap<StoreId, usize>,
     leads: BTreeMap<StoreId, usize>,
+    /// The stores with which each has shared a group in this plan.
+    peers: BTreeMap<StoreId, BTreeSet<StoreId>>,
 }
 
 impl Plan {
@@ -178,7 +183,24 @@ impl Plan {
             }
             *leads.entry(group.preferred).or_default() += 1;
         }
-        Plan { stores: BTreeMap::new(), groups, load, leads }
+        let mut plan = Plan { stores: BTreeMap::new(), groups, load, leads, peers: BTreeMap::new() };
+        (0..plan.groups.len()).for_each(|at| plan.note_peers(at));
+        plan
+    }
+
+    fn note_peers(&mut self, at: usize) {
+        let voters = &self.groups[at].voters;
+        for &id in voters {
+            self.peers.entry(id).or_default().extend(voters.iter().filter(|&&other| other != id));
+        }
+    }
+
+    /// How often a store would get a peer too many, if `id` shared a group with the `others`.
+    fn surplus_peers<'a>(&self, id: StoreId, others: impl IntoIterator<Item = &'a StoreId>) -> usize {
+        let is_surplus = |(of, new): &(StoreId, StoreId)| {
+            self.peers.get(of).is_some_and(|peers| peers.len() >= PEERS_ENOUGH && !peers.contains(new))
+        };
+        others.into_iter().flat_map(|&other| [(id, other), (other, id)]).filter(is_surplus).count()
     }
 
     fn run(&mut self) {
@@ -241,6 +263,7 @@ impl Plan {
                 *load = load.saturating_sub(1);
             }
         }
+        self.note_peers(at);
     }
 
     fn set_preferred(&mut self, at: usize, preferred: StoreId) {
@@ -272,17 +295,15 @@ impl Plan {
     /// Adds the least loaded usable stores on other hosts to `voters`, until the group has enough or there are no more.
     fn fill(&self, group: &Group, mut voters: Vec<StoreId>) -> Vec<StoreId> {
         let mut hosts: BTreeSet<&str> = voters.iter().filter_map(|&id| self.host(id)).collect();
-        let usable = self.stores.iter().filter(|(id, store)| store.usable && !voters.contains(id));
-        let mut usable: Vec<(usize, u64, StoreId)> =
-            usable.map(|(&id, _)| (self.load(id), mix(group.id, id), id)).collect();
-        usable.sort_unstable();
-        for (_, _, id) in usable {
-            if voters.len() >= group.replicas {
-                break;
-            }
-            if self.host(id).is_some_and(|host| hosts.insert(host)) {
-                voters.push(id);
-            }
+        while voters.len() < group.replicas {
+            let usable =
+                self.stores.iter().filter(|(_, store)| store.usable && !hosts.contains(store.host.as_str()));
+            let best = usable.min_by_key(|&(&id, _)| {
+                (self.load(id) + self.surplus_peers(id, &voters), mix(group.id, id), id)
+            });
+            let Some((&id, store)) = best else { break };
+            hosts.insert(&store.host);
+            voters.push(id);
         }
         voters
     }
@@ -379,7 +400,10 @@ impl Plan {
     }
 
     fn level_replicas(&mut self) {
-        for _ in 0..MOVES_AT_ONCE {
+        let loads = Vec::from_iter(self.usable().into_iter().map(|id| self.load(id)));
+        let mean = loads.iter().sum::<usize>() / loads.len().max(1);
+        let takers = loads.iter().filter(|&&load| load < mean).count();
+        for _ in 0..CHANGES_AT_ONCE.min(MOVES_AT_ONCE * takers.max(1)) {
             let Some((at, from, to)) = self.uneven() else { return };
             let mut voters = self.groups[at].voters.clone();
             voters.retain(|&id| id != from);
@@ -410,7 +434,11 @@ impl Plan {
                 // It prefers groups that are not led there, and high numbers, because people try things on the low
                 // ones.
                 let found = self.groups.iter().enumerate().filter(|(_, group)| movable(group));
-                let best = found.max_by_key(|(at, group)| (group.preferred != from, *at));
+                let surplus =
+                    |group: &Group| self.surplus_peers(to, group.voters.iter().filter(|&&id| id != from));
+                let best = found.max_by_key(|(at, group)| {
+                    (std::cmp::Reverse(surplus(group)), group.preferred != from, *at)
+                });
                 if let Some((at, _)) = best {
                     return Some((at, from, to));
                 }
@@ -421,7 +449,7 @@ impl Plan {
 
     fn level_leaders(&mut self) {
         let mut moves = 0;
-        while moves < TRANSFERS_AT_ONCE {
+        while moves < TRANSFERS_AT_ONCE.max(2 * self.stores.len()) {
             let Some(path) = self.leader_path() else { return };
             moves += path.len();
             for (at, to) in path {

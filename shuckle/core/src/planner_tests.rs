@@ -585,3 +585,49 @@ proptest! {
         world.check_rest();
     }
 }
+
+#[test]
+fn a_store_has_few_peers_however_the_cluster_has_grown() {
+    let sizes: [&[u64]; 6] = [&[12], &[48], &[3, 12], &[3, 24], &[3, 48], &[3, 6, 12, 13, 14, 24, 36, 48]];
+    let peers = sizes.map(|sizes| {
+        let group = |id| Group {
+            id: GroupId(id),
+            new: true,
+            voters: Vec::new(),
+            preferred: StoreId(0),
+            replicas: 3,
+            few: false,
+            leader_chosen: false,
+            led: true,
+            settled: true,
+            changed: false,
+        };
+        let store = |id: u64| Store {
+            host: id.to_string(),
+            alive: true,
+            draining: false,
+            usable: true,
+            on_time: true,
+            lost: false,
+        };
+        let mut plan = Plan::new((0..256).map(group).collect());
+        for &hosts in sizes {
+            let mut has_changed = true;
+            while has_changed {
+                plan.stores.extend((1..=hosts).map(|id| (StoreId(id), store(id))));
+                plan.run();
+                has_changed = plan.groups.iter().any(|group| group.changed);
+                plan = Plan::new(
+                    plan.groups
+                        .into_iter()
+                        .map(|group| Group { new: false, changed: false, ..group })
+                        .collect(),
+                );
+            }
+        }
+        assert!(plan.load.values().max().unwrap() - plan.load.values().min().unwrap() < UNEVEN_REPLICAS);
+        plan.peers.values().map(BTreeSet::len).sum::<usize>() / plan.peers.len()
+    });
+    println!("{peers:?}");
+    assert!(peers.iter().all(|&mean| mean <= 2 * PEERS_ENOUGH), "{peers:?}");
+}
