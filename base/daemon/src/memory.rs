@@ -1,10 +1,6 @@
-//! How much memory this process may use, so that caches and indexes can follow the host.
+//! The settings of memory.
 
-use std::fs;
-use std::path::Path;
-
-/// What is assumed where `/proc` cannot be read.
-const UNKNOWN_BYTES: u64 = 2 << 30;
+pub use eggs_wire::memory::of_host;
 
 /// The setting of programs that have shards.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
@@ -12,14 +8,6 @@ pub struct MetadataArgs {
     /// Memory for the rows of the shards, as in 4G; at least 32M is used [default: an eighth of the host's memory, and at least 128M]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub metadata_memory: Option<u64>,
-}
-
-/// The host's memory in bytes, or the limit of this process's cgroup if that is less.
-pub fn of_host() -> u64 {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let installed = installed(&read("/proc/meminfo")).unwrap_or(UNKNOWN_BYTES);
-    let limit = cgroup_limit(&read("/proc/self/cgroup"), Path::new("/sys/fs/cgroup"));
-    limit.map_or(installed, |limit| limit.min(installed))
 }
 
 /// Parses a setting such as `512M` or `4GiB`. Units are powers of 1024.
@@ -43,30 +31,6 @@ pub fn size(text: &str) -> Result<u64, String> {
     bytes.filter(|&bytes| bytes > 0).ok_or_else(expected)
 }
 
-fn installed(meminfo: &str) -> Option<u64> {
-    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kib: u64 = total.split_whitespace().next()?.parse().ok()?;
-    kib.checked_mul(1024)
-}
-
-/// The lowest limit of the cgroups in `memberships` and of their parents, in version 1 or 2.
-fn cgroup_limit(memberships: &str, root: &Path) -> Option<u64> {
-    let limit_of = |line: &str| {
-        let (_, rest) = line.split_once(':')?;
-        let (controllers, group) = rest.split_once(':')?;
-        let (hierarchy, file) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
-            "memory" => (root.join("memory"), "memory.limit_in_bytes"),
-            _ => return None,
-        };
-        // A container may see only its own group, at the root. "max" is not a number: no limit.
-        let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        let texts = groups.filter_map(|at| fs::read_to_string(hierarchy.join(at).join(file)).ok());
-        texts.filter_map(|text| text.trim().parse::<u64>().ok()).min()
-    };
-    memberships.lines().filter_map(limit_of).min()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,20 +41,5 @@ mod tests {
         for wrong in ["", "512", "G", "0M", "-1G", "1.5G", "1X", "99999999999T"] {
             assert!(size(wrong).is_err(), "{wrong}");
         }
-    }
-
-    #[test]
-    fn the_lowest_limit_above_a_process_counts() {
-        assert_eq!(installed("MemTotal:    2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
-        let root = tempfile::tempdir().unwrap();
-        let root = root.path();
-        fs::create_dir_all(root.join("slice/unit")).unwrap();
-        fs::create_dir_all(root.join("memory")).unwrap();
-        fs::write(root.join("slice/unit/memory.max"), "max\n").unwrap();
-        assert_eq!(cgroup_limit("0::/slice/unit\n", root), None);
-        fs::write(root.join("slice/memory.max"), "4096\n").unwrap();
-        assert_eq!(cgroup_limit("0::/slice/unit\n", root), Some(4096));
-        fs::write(root.join("memory/memory.limit_in_bytes"), "512\n").unwrap();
-        assert_eq!(cgroup_limit("5:cpu:/\n4:memory:/docker/a\n", root), Some(512));
     }
 }

@@ -263,6 +263,7 @@ async fn accept(
     let (stream, _) = listener.accept().await?;
     // This fails only if the client is gone already, which the connection will notice.
     let _ = stream.set_nodelay(true);
+    eggs_wire::limit_unsent(&stream);
     Ok((stream, slot))
 }
 

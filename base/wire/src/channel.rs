@@ -1,16 +1,19 @@
 //! gRPC channels that show who asks.
 
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Either};
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, Response};
+use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::transport;
 use tower::Service;
 
 use crate::in_process::Inside;
+use crate::traffic::Traffic;
 use crate::trust::Trust;
 
 /// A gRPC channel. In a closed cluster it adds the pass of its [`Trust`] to every request that shows none. Cheap to clone.
@@ -20,11 +23,21 @@ pub struct Channel {
     /// If there is one, it is used instead of `inner`.
     inside: Option<Inside>,
     trust: Option<Trust>,
+    traffic: Arc<Mutex<Traffic>>,
 }
 
 impl Channel {
-    pub(crate) fn new(inner: transport::Channel, trust: Option<Trust>) -> Channel {
-        Channel { inner, inside: None, trust }
+    pub(crate) fn new(
+        inner: transport::Channel,
+        trust: Option<Trust>,
+        traffic: Arc<Mutex<Traffic>>,
+    ) -> Channel {
+        Channel { inner, inside: None, trust, traffic }
+    }
+
+    /// Calls in memory do not count.
+    pub fn traffic(&self) -> Traffic {
+        *self.traffic.lock()
     }
 
     /// Calls the port in memory if it is [in this process](crate::in_process).

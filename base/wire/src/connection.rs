@@ -19,6 +19,7 @@ use tonic::transport::Endpoint;
 use tower::{ServiceExt as _, service_fn};
 
 use crate::channel::Channel;
+use crate::traffic::{Counted, limit_unsent};
 use crate::trust::{Trust, open};
 
 /// Connecting within a cluster takes one round trip. If it takes longer than this, packets were lost, and a new attempt
@@ -29,7 +30,8 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const SAME_TRY: Duration = Duration::from_millis(10);
 /// gRPC inside TLS, as ALPN names it.
 const HTTP2: &[u8] = b"h2";
-/// How often the kernel looks after an idle connection, and after how many looks without an answer it closes it.
+/// How often the kernel looks after an idle connection, and after how many looks without an answer it closes it. It closes one
+/// whose bytes are not acknowledged for as long, too.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_RETRIES: u32 = 2;
 
@@ -77,21 +79,26 @@ pub fn connect(address: &str, purpose: &Purpose, trust: Option<&Trust>) -> Resul
         .keep_alive_while_idle(purpose.pings_idle);
     let (tcp, trust, shown) = (tcp_connector(purpose), trust.cloned(), trust.cloned());
     let silence = Silence::default();
+    let traffic = Arc::default();
+    let counted = Arc::clone(&traffic);
     let channel = endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
         let (tcp, trust, silence) = (tcp.clone(), trust.clone(), silence.clone());
+        let traffic = Arc::clone(&counted);
         async move {
             let began = silence.begin()?;
             let connect = || async {
-                tcp.clone().oneshot(uri.clone()).await.map(TokioIo::into_inner).map_err(io::Error::other)
+                let connected = tcp.clone().oneshot(uri.clone()).await.map_err(io::Error::other);
+                connected.map(TokioIo::into_inner).inspect(limit_unsent)
             };
             let socket = open(trust.as_ref(), HTTP2, connect).await.inspect_err(|_| silence.note(began))?;
-            Ok::<_, io::Error>(TokioIo::new(match (socket, trust) {
+            let stream = match (socket, trust) {
                 (Either::Left(stream), Some(trust)) => Either::Right(plain(stream, trust)),
                 (socket, _) => Either::Left(socket),
-            }))
+            };
+            Ok::<_, io::Error>(TokioIo::new(Counted { stream, traffic }))
         }
     }));
-    Ok(Channel::new(channel, shown))
+    Ok(Channel::new(channel, shown, traffic))
 }
 
 /// When a try to connect got no answer.
@@ -126,6 +133,7 @@ fn tcp_connector(purpose: &Purpose) -> HttpConnector {
         tcp.set_keepalive(Some(IDLE_INTERVAL));
         tcp.set_keepalive_interval(Some(IDLE_INTERVAL));
         tcp.set_keepalive_retries(Some(IDLE_RETRIES));
+        tcp.set_tcp_user_timeout(Some(IDLE_INTERVAL * (IDLE_RETRIES + 1)));
     }
     tcp
 }

@@ -43,7 +43,9 @@ mod channel;
 mod connection;
 mod identity;
 pub mod in_process;
+pub mod memory;
 mod port_owner;
+mod traffic;
 mod trust;
 mod web_certificate;
 
@@ -54,6 +56,7 @@ pub use calls::Calls;
 pub use channel::Channel;
 pub use connection::{AddressError, Purpose, connect};
 pub use identity::{Identity, authority_certificate};
+pub use traffic::{Traffic, limit_unsent};
 pub use trust::{Socket, Trust, is_local, open};
 pub use web_certificate::BrowserCertificate;
 
