@@ -27,14 +27,16 @@ pub struct Options {
     /// others, other blocks are fetched too, and services that were late are not asked first for a while.
     /// Without this, a read works around failures only.
     pub hedge: bool,
-    /// A fetch that is not answered in this time is late, even if its block service is usually slower.
+    /// A fetch that makes no progress in this time is late, even if its block service is usually slower.
     pub hedge_after_max: Duration,
-    /// Bytes that a sequential read fetches ahead.
+    /// Bytes that a sequential read fetches ahead. Unless this is less than the default, a reader that waits gets more on a cluster with
+    /// several hosts or hard disks, from the same memory as a [`FileWriter`](crate::FileWriter).
     pub read_ahead: u64,
 }
 
 pub const DEFAULT_SHUCKLE: &str = "127.0.0.1:5000";
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const DEFAULT_READ_AHEAD: u64 = 32 << 20;
 
 impl Default for Options {
     fn default() -> Options {
@@ -46,7 +48,7 @@ impl Default for Options {
             block_timeout: Duration::from_secs(10),
             hedge: true,
             hedge_after_max: Duration::from_millis(1000),
-            read_ahead: 32 << 20,
+            read_ahead: DEFAULT_READ_AHEAD,
         }
     }
 }

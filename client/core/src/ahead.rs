@@ -3,7 +3,9 @@
 //! A program's own reads are a sequence if each begins where the last one ended ([`Ahead::read_in_order`]). The kernel asks a mount for
 //! several pieces at once, and not always in order. So its reads are one if each is near the end of those before ([`Ahead::read`]).
 
+use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Duration;
 
 /// A read belongs to the sequence if it is at most this many reads away from its end.
 const NEAR: u64 = 8;
@@ -12,13 +14,19 @@ const READS_MIN: u32 = 3;
 /// What is fetched ahead is as long as what was read of the sequence, within these limits.
 const AHEAD_MIN: u64 = 1 << 20;
 const AHEAD_MAX: u64 = 32 << 20;
+/// A file up to this size is fetched whole at its second read in order.
+const SHORT_FILE_BYTES: u64 = 8 << 20;
+/// Sequences that are followed in one version of a file.
+const SEQUENCES_MAX: usize = 16;
+/// A sequence has ended if only others are read for this long.
+const LEFT_AFTER: Duration = Duration::from_secs(2);
 /// A new stream fetches at least this many reads ahead.
 const FIRST_WINDOW_READS: u64 = 4;
 
 /// A mount fetches ahead in pieces that are a multiple of this.
 pub const PIECE_MIN: u64 = 1 << 20;
 /// A piece costs a call to each of its blocks, however long it is.
-const PIECE_MAX: u64 = 8 << 20;
+pub const PIECE_MAX: u64 = 8 << 20;
 /// What is fetched ahead has at least this many pieces, so that some arrive while others are read.
 const PIECES_AHEAD_MIN: u64 = 4;
 
@@ -38,19 +46,32 @@ pub struct Ahead {
     end: u64,
     /// Of the last read.
     length: u64,
+    /// What may be fetched ahead, if that is more than usual.
+    wide_bytes: u64,
 }
 
 impl Ahead {
     /// Takes in a read, and returns what should be in memory or on its way: from a little behind the sequence, for late reads, to
     /// where it may get soon. `None`: nothing but what is read, since it is no sequence yet.
     pub fn read(&mut self, range: Range<u64>, file_size: u64) -> Option<Range<u64>> {
-        // With a distance of its own for short reads, random ones in a small file would often look like a sequence.
-        let near = NEAR * range.end.saturating_sub(range.start).max(self.length);
-        let is_near =
-            range.start <= self.end.saturating_add(near) && range.end.saturating_add(near) >= self.end;
-        self.follow(range, is_near)?;
-        let ahead = self.end.saturating_sub(self.began).clamp(AHEAD_MIN, AHEAD_MAX);
-        Some(self.end.saturating_sub(near)..self.end.saturating_add(ahead).min(file_size))
+        let near = self.near_bytes(&range);
+        let continues_start = self.reads == 1 && self.began == 0 && range.start == self.end;
+        let is_sequence = self.follow(range.clone(), self.is_near(&range)).is_some();
+        if file_size <= SHORT_FILE_BYTES && self.began == 0 && (is_sequence || continues_start) {
+            return Some(self.end.saturating_sub(near)..file_size);
+        }
+        let ahead = self.end.saturating_sub(self.began).clamp(AHEAD_MIN, AHEAD_MAX).max(self.wide_bytes);
+        is_sequence.then(|| self.end.saturating_sub(near)..self.end.saturating_add(ahead).min(file_size))
+    }
+
+    /// With a distance of its own for short reads, random ones in a small file would often look like a sequence.
+    fn near_bytes(&self, range: &Range<u64>) -> u64 {
+        NEAR * range.end.saturating_sub(range.start).max(self.length)
+    }
+
+    fn is_near(&self, range: &Range<u64>) -> bool {
+        let near = self.near_bytes(range);
+        range.start <= self.end.saturating_add(near) && range.end.saturating_add(near) >= self.end
     }
 
     /// As [`Ahead::read`], for a reader whose bytes come from one stream. Returns how many bytes a new stream should fetch ahead at first.
@@ -63,12 +84,75 @@ impl Ahead {
     /// Adds a read to the sequence, or begins a new one with it. `None`: the sequence is too short to read ahead.
     fn follow(&mut self, range: Range<u64>, continues: bool) -> Option<()> {
         if self.reads == 0 || !continues {
-            *self = Ahead { reads: 0, began: range.start, end: range.end, length: 0 };
+            *self = Ahead { began: range.start, end: range.end, ..Ahead::default() };
         }
         self.length = range.end.saturating_sub(range.start);
         self.reads = self.reads.saturating_add(1);
         self.end = self.end.max(range.end);
         (self.reads >= READS_MIN).then_some(())
+    }
+}
+
+/// The reads of one version of a file, through all its handles. The kernel shares pages between them, and asks through any.
+#[derive(Debug, Default)]
+pub struct Sequences {
+    /// The last read first.
+    recent: VecDeque<Sequence>,
+}
+
+#[derive(Debug, Default)]
+struct Sequence {
+    ahead: Ahead,
+    wanted: Option<Range<u64>>,
+    read_at: Duration,
+}
+
+impl Sequences {
+    /// As [`Ahead::read`], for the sequence that the read belongs to. The sequences share `ahead_max`.
+    pub fn read(
+        &mut self,
+        range: Range<u64>,
+        file_size: u64,
+        ahead_max: u64,
+        now: Duration,
+    ) -> Option<Range<u64>> {
+        // Random reads are often near one of many, so only the last read begins a sequence without meeting it exactly.
+        let belongs = |(at, Sequence { ahead, wanted, .. }): (usize, &Sequence)| {
+            ahead.end == range.start || ahead.is_near(&range) && (at == 0 || wanted.is_some())
+        };
+        let found = self.recent.iter().enumerate().position(belongs);
+        let mut ahead = found.and_then(|at| self.recent.remove(at)).unwrap_or_default().ahead;
+        self.recent.truncate(SEQUENCES_MAX - 1);
+        let share = AHEAD_MIN.max(ahead_max / (1 + self.wanted().count() as u64));
+        let wanted = ahead.read(range, file_size);
+        let wanted = wanted.map(|wanted| wanted.start..wanted.end.min(ahead.end.saturating_add(share)));
+        self.recent.push_front(Sequence { ahead, wanted: wanted.clone(), read_at: now });
+        wanted
+    }
+
+    /// Forgets those whose programs have gone elsewhere. `is_awaited` says whether a read waits for something in a range.
+    pub fn forget_left(&mut self, now: Duration, is_awaited: impl Fn(&Range<u64>) -> bool) {
+        self.recent.retain_mut(|sequence| {
+            let Some(wanted) = &sequence.wanted else { return true };
+            if is_awaited(wanted) {
+                sequence.read_at = now;
+            }
+            now < sequence.read_at + LEFT_AFTER
+        });
+    }
+
+    /// The last read must wait. If its sequence is long, that is fetched further ahead from now on, up to `wide_bytes`.
+    pub fn widen(&mut self, wide_bytes: u64) {
+        let Some(Sequence { ahead, .. }) = self.recent.front_mut() else { return };
+        let read = ahead.end.saturating_sub(ahead.began);
+        if read >= AHEAD_MAX / 2 {
+            ahead.wide_bytes = wide_bytes.min(read.saturating_mul(4));
+        }
+    }
+
+    /// What should stay in memory.
+    pub fn wanted(&self) -> impl Iterator<Item = &Range<u64>> {
+        self.recent.iter().filter_map(|sequence| sequence.wanted.as_ref())
     }
 }
 
@@ -133,6 +217,37 @@ mod tests {
         {
             assert_eq!(piece_bytes(start << 20, ahead << 20), expected << 20, "{start} {ahead}");
         }
+    }
+
+    #[test]
+    fn a_short_file_is_fetched_whole_at_its_second_read() {
+        let mut ahead = Ahead::default();
+        assert_eq!(ahead.read(0..REQUEST, 3 << 20), None);
+        assert_eq!(ahead.read(REQUEST..2 * REQUEST, 3 << 20), Some(0..3 << 20));
+    }
+
+    #[test]
+    fn sequences_in_one_file_share_its_memory_and_widen_only_when_they_wait() {
+        let mut sequences = Sequences::default();
+        let read = |sequences: &mut Sequences, at: u64, most| {
+            sequences
+                .read(at..at + REQUEST, SIZE, most, Duration::ZERO)
+                .map(|wanted| (wanted.end - at - REQUEST) >> 20)
+        };
+        for n in 0..1000 {
+            let ahead =
+                [0, 1, 2, 3].map(|reader| read(&mut sequences, (reader << 30) + n * REQUEST, 40 << 20));
+            assert!(n < 100 || ahead == [Some(10); 4], "{n}: {ahead:?}");
+        }
+        assert_eq!(read(&mut sequences, 1000 * REQUEST, SIZE), Some(32));
+        sequences.widen(200 << 20);
+        assert_eq!(read(&mut sequences, 1001 * REQUEST, SIZE), Some(200));
+        sequences.forget_left(LEFT_AFTER, |wanted| wanted.start > 3 << 30);
+        assert_eq!(sequences.wanted().count(), 1, "only the one that waits is left");
+        for n in 0..SEQUENCES_MAX as u64 {
+            assert_eq!(read(&mut sequences, (10 + n) << 30, SIZE), None);
+        }
+        assert_eq!(sequences.wanted().count(), 0);
     }
 
     #[test]

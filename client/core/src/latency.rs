@@ -159,7 +159,7 @@ impl Latencies {
     }
 
     /// What a fetch of so many bytes takes at most, going by the service in the middle.
-    fn others(&self, bytes: u32) -> Option<Duration> {
+    pub fn others(&self, bytes: u32) -> Option<Duration> {
         let percentile = self.median[size_of(bytes)]?;
         Some((Duration::from_micros(percentile.into()) * OTHERS_TIMES).max(floor(bytes)))
     }

@@ -25,8 +25,8 @@
 //! - **CL-8** Padding is zeros, is part of the cells' CRCs, and is less than one [`layout::CELL_STEP`] per
 //!   cell.
 //! - **CL-9** A file gets its name only once all of its spans are certified. The shard makes sure of that; a
-//!   writer asks for the name together with the last certification, and never before.
-//! - **CL-13** A fetch is late if it takes longer than usual for its service, or more than twice as long as
+//!   writer asks for the name with or after the last certification, and never before.
+//! - **CL-13** A fetch is late if it stalls longer than usual for its service, or more than twice as long as
 //!   usual for the others. Then other blocks are fetched too. Such hedges cost at most a fixed share of the
 //!   fetches, and a service that has lost to its hedge twice in a row is asked last for a while.
 //! - **CL-14** If a file of a batch is refused or not delivered, only that file is affected, and it is
@@ -40,9 +40,11 @@
 //! - **LE-5** A holder relies on its lease for 4/5 of the lifetime from when it sent the last renewal that was answered. It does not give
 //!   the lease back while a publication under it may still happen.
 //! - **CL-20** A block whose host is silent goes elsewhere, if there is another place, and new spans avoid that host until it
-//!   answers. A host is silent only if another one has answered a later probe, so busy disks and slow networks move no block.
+//!   answers. A host is silent only if another one has answered a later probe, so busy disks and slow networks make none silent.
 //! - **CL-21** Reserved places are written once. If that fails, the file is written as if nothing was reserved, but only after a request
 //!   that may have linked them is known to have had no effect. Unused ones are given back after a pause.
+//! - **CL-22** Time in which a host sends other answers does not make a fetch late. A block leaves a host that works only if its rest
+//!   would take three times as long as all of it on the span's other hosts, and then only for a place that the shard finds safe enough.
 //! - **CL-30** Pieces from the wire are used only if together they have the size and CRC of their file. Offsets in the own spans of a
 //!   file with pieces are never applied to the spans that it has after a restripe.
 //! - **CL-31** The CRC of a piece follows from CRCs of the metadata and from checked cells. What a writer copies has that CRC, too.
@@ -73,6 +75,7 @@ pub mod code;
 pub mod crc;
 pub mod edges;
 pub mod encode;
+pub mod fetch_queue;
 pub mod holds;
 pub mod keepalive;
 pub mod latency;
@@ -80,6 +83,7 @@ pub mod layout;
 pub mod lease;
 pub mod needs;
 pub mod offline;
+pub mod pace;
 pub mod peers;
 pub mod pieces;
 pub mod quota;
@@ -93,6 +97,7 @@ pub mod snapshot_paths;
 pub mod span;
 pub mod verify;
 pub mod versions;
+pub mod width;
 pub mod write;
 
 // The names of 0.2.0.

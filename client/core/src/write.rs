@@ -125,6 +125,8 @@ pub struct WriteSpan {
     silent: Vec<u64>,
     /// The shard had no other place for the blocks on silent services.
     stays: bool,
+    /// The last move was from a host that still works.
+    is_leaving_slow: bool,
     rounds: u32,
     replacing: Vec<u32>,
     reasons: Vec<String>,
@@ -153,6 +155,7 @@ impl WriteSpan {
             failed: BTreeSet::new(),
             silent: Vec::new(),
             stays: false,
+            is_leaving_slow: false,
             rounds: 0,
             replacing: (0..blocks.blocks.len() as u32).collect(),
             reasons: Vec::new(),
@@ -266,14 +269,28 @@ impl WriteSpan {
         }
     }
 
+    /// These services are on a host that is far behind, so their blocks should go elsewhere (CL-22). Only the blocks of a fitted span
+    /// do, because for these the shard refuses places that survive less than the cluster promises.
+    pub fn slow(&mut self, services: Vec<u64>) {
+        if self.over || !self.is_fitted || self.rounds > 0 {
+            return;
+        }
+        let indexes = self.indexes(|slot| matches!(slot, Slot::Writing(at) if services.contains(&at.0)));
+        if !indexes.is_empty() {
+            let avoid = [self.begin_round(&indexes), services].concat();
+            self.is_leaving_slow = true;
+            self.steps.push_back(WriteStep::Move { indexes, avoid });
+        }
+    }
+
     /// The shard has refused [`WriteStep::Move`]. The blocks stay where they are, until they are written or fail. A span that can be
-    /// narrower fails at once.
+    /// narrower does not wait for a silent host, and fails at once.
     pub fn not_moved(&mut self) {
-        if self.is_fitted && !self.is_mirrored {
+        if self.is_fitted && !self.is_mirrored && !self.is_leaving_slow {
             self.over = true;
             return self.steps.push_back(WriteStep::Failed("a host does not answer".to_owned()));
         }
-        self.stays = true;
+        self.stays = !self.is_leaving_slow;
         self.replacing.clear();
         self.advance();
     }
@@ -352,6 +369,7 @@ impl WriteSpan {
     /// Notes that the shard is asked for other places. Returns the services to avoid.
     fn begin_round(&mut self, indexes: &[u32]) -> Vec<u64> {
         self.rounds += 1;
+        self.is_leaving_slow = false;
         self.replacing = indexes.to_vec();
         self.shunned()
     }

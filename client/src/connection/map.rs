@@ -1,12 +1,13 @@
 //! The cluster map, ready to be used: where the disks are, and the names of the hosts. Where the groups are is in
 //! [`Leaders`](eggs_wire_core::leaders::Leaders).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use eggs_client_core::width::Width;
 use eggs_proto::limits::{
-    BLOCK_SERVICES_MAX, CLASS_CLOUD, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS,
+    BLOCK_SERVICES_MAX, CLASS_CLOUD, CLASS_HDD, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS,
 };
 use eggs_proto::{BlockServiceId, flags, pb};
 
@@ -38,6 +39,9 @@ pub(crate) struct Map {
     /// Whether disks have the storage class of buckets.
     pub has_cloud_on_disks: bool,
     pub layouts: Option<pb::Layouts>,
+    /// The daemons with disks that take blocks.
+    pub writable_hosts: usize,
+    pub width: Width,
     pub fetched: Instant,
 }
 
@@ -70,7 +74,14 @@ impl Map {
                 && !flags::is_bucket(info.flags)
                 && !info.path.is_empty()
         });
+        let disks = |is: fn(u32) -> bool| {
+            reply.block_services.iter().filter(move |info| is(info.flags) && !flags::is_bucket(info.flags))
+        };
+        let hosts_with = |is| BTreeSet::from_iter(disks(is).map(|info| &info.address)).len();
+        let hard_disks = disks(flags::readable).filter(|info| info.storage_class == u32::from(CLASS_HDD));
         Map {
+            writable_hosts: hosts_with(flags::writable),
+            width: Width::new(hosts_with(flags::readable), hard_disks.count()),
             hosts,
             away: away.map(|info| (info.id, format!("{}:{}", info.host, info.path))).collect(),
             services,

@@ -18,6 +18,7 @@ pub(crate) mod peer;
 pub(crate) mod placement_cache;
 pub(crate) mod registry;
 pub(crate) mod requests;
+pub(crate) mod sending;
 pub(crate) mod shared;
 pub(crate) mod shared_holds;
 pub(crate) mod tickets;

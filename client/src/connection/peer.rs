@@ -1,10 +1,14 @@
 //! The connections to one daemon.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use eggs_client_core::fetch_queue::FetchQueue;
 use eggs_wire::{Calls, Channel, Purpose, Trust};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 use crate::connection::passes::Source;
 use crate::connection::shared::Shared;
@@ -19,11 +23,13 @@ const CALLS: Purpose = Purpose {
     ping: [Duration::from_millis(500), Duration::from_millis(750)],
     pings_idle: true,
 };
-/// Connections that move blocks: pings wait behind these.
+/// The same for janitors. Every host has one, which talks to many others.
+const UPKEEP_CALLS: Purpose = Purpose { ping: [Duration::from_secs(5), Duration::from_secs(2)], ..CALLS };
+/// Connections that move blocks. On a full link a ping waits behind them for many seconds, so the kernel watches whether bytes arrive.
 pub(crate) const BLOCKS: Purpose =
-    Purpose { ping: [Duration::from_secs(1), Duration::from_secs(3)], ..CALLS };
+    Purpose { ping: [Duration::from_secs(30), Duration::from_secs(60)], pings_idle: false, ..CALLS };
 /// Connections for large writes of metadata. Few clients make any, and only for a while.
-const LARGE_WRITES: Purpose = Purpose { pings_idle: false, ..BLOCKS };
+const LARGE_WRITES: Purpose = Purpose { ping: [Duration::from_secs(1), Duration::from_secs(3)], ..BLOCKS };
 
 /// One daemon: a connection for metadata, and others for blocks and large writes, so that the first never waits behind them. Each
 /// opens with its first request.
@@ -42,6 +48,7 @@ pub(crate) struct Peer {
     pub block_writes: Calls,
     /// A stream over `bulk`, for short blocks.
     pub block_fetches: Calls,
+    pub fetch_queue: Arc<Mutex<FetchQueue<oneshot::Sender<()>>>>,
 }
 
 impl Peer {
@@ -72,7 +79,8 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
     let large_writes = channel(&LARGE_WRITES, trust)?;
     let block_fetches = Calls::new(bulk.clone(), "/eggs.v1.BlockCalls/Open");
     let _on = runtimes.map(|runtimes| runtimes.calls.enter());
-    let meta = channel(&CALLS, trust)?;
+    let is_upkeep = shared.is_upkeep.load(Ordering::Relaxed);
+    let meta = channel(if is_upkeep { &UPKEEP_CALLS } else { &CALLS }, trust)?;
     let shard_calls = Calls::new(meta.clone(), "/eggs.v1.ShardCalls/Open");
     let block_calls = Calls::new(meta.clone(), "/eggs.v1.BlockCalls/Open");
     let block_writes = Calls::new(meta.clone(), "/eggs.v1.BlockCalls/OpenWrites");
@@ -86,5 +94,6 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
         block_calls,
         block_writes,
         block_fetches,
+        fetch_queue: Arc::default(),
     })
 }

@@ -31,6 +31,7 @@ use crate::connection::offline::Offline;
 use crate::connection::passes::{Passes, Source};
 use crate::connection::peer::{Peer, Runtimes, connect};
 use crate::connection::placement_cache::PlacementCache;
+use crate::connection::sending::Sending;
 use crate::connection::shared_holds::Sharing;
 use crate::connection::tickets::TicketCache;
 use crate::error::Result;
@@ -85,6 +86,9 @@ pub(crate) struct Shared {
     pub latencies: Mutex<Latencies>,
     /// Which of their hosts do not answer, by address.
     pub silences: Mutex<Silences<Arc<str>>>,
+    pub sending: Mutex<Sending>,
+    /// As in [`pb::RequestHeader`].
+    pub is_upkeep: AtomicBool,
     /// Files that are being written, and the task that keeps them from expiring.
     pub keeper: Mutex<Keeper>,
     pub keeping: Mutex<Option<AbortOnDropHandle<()>>>,
@@ -154,6 +158,8 @@ impl Shared {
             given_up: Mutex::default(),
             latencies: Mutex::default(),
             silences: Mutex::default(),
+            sending: Mutex::default(),
+            is_upkeep: AtomicBool::new(false),
             keeper: Mutex::default(),
             keeping: Mutex::default(),
             reservations: Mutex::default(),
@@ -201,6 +207,7 @@ impl Shared {
             version: PROTOCOL_VERSION,
             time: self.heard().0,
             cluster_id: self.cluster_bytes.clone(),
+            is_upkeep: self.is_upkeep.load(Ordering::Relaxed),
             ..pb::RequestHeader::default()
         }
     }
@@ -259,10 +266,15 @@ impl Shared {
 
     pub fn make_calls_on(&self, calls: Handle) {
         self.runtimes.get_or_init(|| Runtimes { calls, bulk: Handle::current() });
+        self.connect_again();
+    }
+
+    /// Replaces the connections for metadata, after their settings have changed.
+    pub fn connect_again(&self) {
         for peer in self.peers.lock().values_mut() {
             if let Ok(moved) = connect(self, &peer.dialed, self.trust.as_ref()) {
-                let Peer { address, bulk, block_fetches, .. } = peer.clone();
-                *peer = Peer { address, bulk, block_fetches, ..moved };
+                let Peer { address, bulk, block_fetches, fetch_queue, .. } = peer.clone();
+                *peer = Peer { address, bulk, block_fetches, fetch_queue, ..moved };
             }
         }
     }

@@ -23,6 +23,7 @@ use tracing::debug_span;
 
 use crate::connection::peer::Peer;
 use crate::connection::shared::Shared;
+use crate::contents::fetching::Fetching;
 use crate::error::block_error_message;
 use crate::metrics::Kind;
 
@@ -134,12 +135,14 @@ impl Shared {
             crc: block.crc,
             certificate: block.certificate.clone(),
         };
-        let moved = Arc::new(AtomicUsize::new(0));
-        let taken = moved.clone();
+        let sent = self.begin_sending(block);
+        let taken = Arc::clone(&sent.bytes);
         let pieces = pieces.to_vec();
         let parts = std::iter::once(Part::Start(start)).chain(pieces.into_iter().map(Part::Data));
         let messages = parts.map(move |part| {
-            taken.fetch_add(1, Ordering::Relaxed);
+            if let Part::Data(piece) = &part {
+                taken.fetch_add(piece.len(), Ordering::Relaxed);
+            }
             pb::WriteBlockRequest { part: Some(part) }
         });
         let call = async {
@@ -147,7 +150,7 @@ impl Shared {
                 .await
         };
         let patience = self.write_patience(block.service);
-        let reply = match while_moving(call, &moved, patience).await {
+        let reply = match while_moving(call, &sent.bytes, patience).await {
             None => return Err(WriteFailure::Refused(silent(patience))),
             Some(Err(status)) => return Err(WriteFailure::Transport(reason(&status))),
             Some(Ok(reply)) => reply,
@@ -168,26 +171,39 @@ impl Shared {
 
     /// Fetches a range of a block, in the pieces in which it came.
     pub async fn fetch_block(self: &Arc<Self>, fetch: Fetch) -> Result<Vec<Bytes>, FetchFailure> {
-        let span = debug_span!("block_fetch", block = %fetch.block, block_service = %fetch.service, bytes = fetch.length);
-        let pieces = self.counters.measure(Kind::BlockFetch, span, self.fetch_range(fetch)).await?;
-        self.counters.block_bytes_read.add(fetch.length.into());
+        self.fetch_watched(&Fetching::new(self.map(), fetch)).await
+    }
+
+    /// The same for a caller that watches its progress.
+    pub async fn fetch_watched(self: &Arc<Self>, fetching: &Fetching) -> Result<Vec<Bytes>, FetchFailure> {
+        let _turn = fetching.turn(self).await;
+        let Fetch { block, service, length, .. } = fetching.fetch;
+        let patience = self.options.block_timeout;
+        let fetched = async {
+            tokio::select! {
+                biased;
+                fetched = self.fetch_range(fetching) => fetched,
+                () = fetching.stalls(patience) => Err(FetchFailure::Unreachable(silent(patience))),
+            }
+        };
+        let span = debug_span!("block_fetch", %block, block_service = %service, bytes = length);
+        let pieces = self.counters.measure(Kind::BlockFetch, span, fetched).await?;
+        self.counters.block_bytes_read.add(length.into());
         Ok(pieces)
     }
 
-    async fn fetch_range(self: &Arc<Self>, fetch: Fetch) -> Result<Vec<Bytes>, FetchFailure> {
-        let unreachable = |why: String| FetchFailure::Unreachable(why);
-        let map = self.map();
+    async fn fetch_range(self: &Arc<Self>, fetching: &Fetching) -> Result<Vec<Bytes>, FetchFailure> {
+        let fetch = fetching.fetch;
         let seen = self.map_time();
-        let peer = map
-            .service(fetch.service)
-            .ok_or_else(|| FetchFailure::Refused("not in the cluster map".to_owned()))?;
-        let patience = self.options.block_timeout;
-        if fetch.length <= SHORT_BYTES_MAX && !map.is_bucket(fetch.service) {
-            match tokio::time::timeout(patience, self.fetch_short(peer, &fetch)).await {
-                Ok(Some(fetched)) => return fetched.map(|bytes| vec![bytes]),
-                Ok(None) => {}
-                Err(_) => return Err(unreachable(silent(patience))),
-            }
+        let peer =
+            fetching.peer().ok_or_else(|| FetchFailure::Refused("not in the cluster map".to_owned()))?;
+        if fetch.length <= SHORT_BYTES_MAX
+            && !fetching.map.is_bucket(fetch.service)
+            && let Some(fetched) = self.fetch_short(peer, &fetch).await
+        {
+            let bytes = fetched?;
+            fetching.received(bytes.len());
+            return Ok(vec![bytes]);
         }
         let request = pb::FetchBlockRequest {
             header: Some(self.header_for([fetch.block.0])),
@@ -196,17 +212,12 @@ impl Shared {
             offset: fetch.offset,
             length: fetch.length,
         };
-        let call = bulk::call(peer.bulk.clone(), bulk::FETCH, stream::iter([request]));
-        let stream = match tokio::time::timeout(patience, call).await {
-            Err(_) => return Err(unreachable(silent(patience))),
-            Ok(Err(status)) => {
-                let why = reason(&status);
+        let stream =
+            bulk::call(peer.bulk.clone(), bulk::FETCH, stream::iter([request])).await.map_err(|status| {
                 self.renew_soon(seen);
-                return Err(unreachable(why));
-            }
-            Ok(Ok(parts)) => parts,
-        };
-        collect(stream, fetch.length as usize, patience).await
+                FetchFailure::Unreachable(reason(&status))
+            })?;
+        collect(stream, fetching).await
     }
 
     /// Fetches over a stream of calls (ADR 0048). `None`: no disk has answered, so make an ordinary call.
@@ -314,22 +325,19 @@ async fn while_moving<T>(
 
 async fn collect(
     mut stream: bulk::Parts<pb::FetchBlockReply>,
-    length: usize,
-    patience: Duration,
+    fetching: &Fetching,
 ) -> Result<Vec<Bytes>, FetchFailure> {
     use fetch_block_reply::Part;
     let unreachable = |why: &str| Err(FetchFailure::Unreachable(why.to_owned()));
     let mut pieces = Vec::new();
+    let length = fetching.fetch.length as usize;
     let mut total = 0;
     loop {
-        let message = match tokio::time::timeout(patience, stream.try_next()).await {
-            Err(_) => return Err(FetchFailure::Unreachable(silent(patience))),
-            Ok(Err(status)) => return Err(FetchFailure::Unreachable(reason(&status))),
-            Ok(Ok(message)) => message,
-        };
+        let message = stream.try_next().await.map_err(|status| FetchFailure::Unreachable(reason(&status)))?;
         match message.and_then(|message| message.part) {
             Some(Part::Data(bytes)) if !bytes.is_empty() && total + bytes.len() <= length => {
                 total += bytes.len();
+                fetching.received(bytes.len());
                 pieces.push(bytes);
             }
             Some(Part::Data(_)) => return unreachable("more bytes than asked for"),

@@ -1,11 +1,12 @@
 //! A file that is being written: its spans are placed, written and certified, and at last it gets its name
 //! (CL-4, CL-9).
 
+mod flights;
 pub(crate) mod parked;
 mod pieces;
 mod reserved;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -17,12 +18,13 @@ use eggs_client_core::write::WriteSpan;
 use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::{new_span, swap_span, write_op};
 use eggs_proto::{InodeId, Time, pb};
-use tokio_util::task::AbortOnDropHandle;
 
+use self::flights::Flight;
+pub(crate) use self::flights::Overlap;
 use crate::connection::lease::Fence;
 use crate::connection::shared::Shared;
 use crate::contents::buffers;
-use crate::contents::span_writer::{SpanWriter, Written, eden_reply};
+use crate::contents::span_writer::eden_reply;
 use crate::contents::unpublished::Unpublished;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::by_path::{self, done_at, link_reply, optional};
@@ -30,9 +32,6 @@ use crate::names::more_attributes::More;
 use crate::types::Unfinished;
 use crate::types::{Death, MoreAttributes, NewAttributes, Published, Replace};
 use crate::{Client, Directory};
-
-/// Services remembered as bad for the spans to come.
-const AVOID_MAX: usize = 16;
 
 /// A span cut and coded, not yet placed.
 #[derive(Debug)]
@@ -118,7 +117,12 @@ impl Prepared {
                 // The shard decides whether a fitted span can do without the silent hosts.
                 let needed = if blocks.fitting.is_some() { 0 } else { blocks.blocks.len() };
                 blocks.avoid = shared.avoided(*storage_class, needed, failed);
+                blocks.busy = shared.busy_disks(encoded.layout);
                 blocks.spills = spills && *storage_class != CLASS_CLOUD && shared.map_at_hand().has_bucket;
+                // A slow host is no reason to use the bucket.
+                if !blocks.spills {
+                    blocks.avoid.extend(shared.slow_disks(encoded.layout));
+                }
                 (new_span::Body::Blocks(blocks.clone()), Some(blocks))
             }
         };
@@ -162,7 +166,8 @@ pub(crate) struct EdenFile {
     avoid: BTreeSet<u64>,
     spills: bool,
     /// Before `begun`: what is being written ends before the file is given up.
-    in_flight: Option<InFlight>,
+    flights: VecDeque<Flight>,
+    pub overlap: Overlap,
     /// Of the last span, whose blocks are written, while no request with it was accepted.
     certify: Option<pb::CertifySpan>,
     /// The file may have its name: a request for it was not answered.
@@ -183,12 +188,6 @@ pub(crate) struct InProgress {
     blocks: Vec<pb::PlacedBlock>,
 }
 
-/// A task that certifies a span if its writer pauses.
-type CertifyLater = AbortOnDropHandle<()>;
-
-/// The offset of a span, and the task that writes its blocks.
-type InFlight = (u64, AbortOnDropHandle<Result<(Written, CertifyLater)>>);
-
 impl EdenFile {
     pub fn new(directory: &Directory, what: Arc<str>, attributes: NewAttributes) -> EdenFile {
         EdenFile {
@@ -205,7 +204,8 @@ impl EdenFile {
             sum: Crc::default(),
             avoid: BTreeSet::new(),
             spills: directory.spills(),
-            in_flight: None,
+            flights: VecDeque::new(),
+            overlap: Overlap::None,
             certify: None,
             may_be_linked: false,
             attempt: None,
@@ -244,39 +244,6 @@ impl EdenFile {
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
         let told = self.client.shared.shard_read(file.shard(), pb::StatEden { file: file.0, cookie }).await?;
         Ok((file, told.map_err(|error| ClientError::from_shard(&error, &self.what))?))
-    }
-
-    /// Places the next span and begins to write its blocks, after waiting for those of the span before. One
-    /// request certifies the span before and places this one.
-    pub async fn push(&mut self, span: Prepared, spare: &mut Spare) -> Result<()> {
-        let certify = self.settle(spare).await?.or_else(|| self.certify.take());
-        let (new, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid, self.spills);
-        let reply = match &self.begun {
-            None => self.begin(Some(new), Vec::new()).await?,
-            Some(_) => self.extend(pb::ExtendEden { certify, span: Some(new), ..Default::default() }).await?,
-        };
-        let machine = new_blocks.map(|new_blocks| WriteSpan::answered(&new_blocks, &reply));
-        self.write(span, machine.transpose().map_err(ClientError::protocol)?);
-        Ok(())
-    }
-
-    /// Begins to write the blocks of a span that has its places; nothing for one without blocks.
-    fn write(&mut self, span: Prepared, machine: Option<WriteSpan>) {
-        let (offset, sum) = (self.sum.length, self.sum.then(span.sum()));
-        let writing = match (span.into_encoded(), machine, &self.begun) {
-            (Some(encoded), Some(machine), &Some((file, cookie, _))) => {
-                let (shared, what) = (self.client.shared.clone(), self.what.clone());
-                let writer = SpanWriter { shared, file, cookie, what, offset };
-                Some(AbortOnDropHandle::new(tokio::spawn(async move {
-                    let written = writer.run(machine, encoded, Vec::new()).await?;
-                    let certify = pb::CertifySpan { offset, proofs: written.proofs.clone() };
-                    Ok((written, AbortOnDropHandle::new(tokio::spawn(writer.certify_later(certify)))))
-                })))
-            }
-            _ => None,
-        };
-        self.sum = sum;
-        self.in_flight = writing.map(|writing| (offset, writing));
     }
 
     async fn begin(&mut self, first: Option<pb::NewSpan>, lenders: Vec<u64>) -> Result<pb::EdenReply> {
@@ -359,30 +326,10 @@ impl EdenFile {
         // Every block must have the CRC it was placed with, too.
         let machine = new_blocks.map(|new_blocks| WriteSpan::new(&new_blocks, &in_progress.blocks));
         let machine = machine.transpose().map_err(|_| changed(&self.what))?;
-        self.write(span, machine);
-        Ok(())
+        self.write(span, machine, None)
     }
 
-    /// Waits for the span in flight; what is needed to certify it.
-    async fn settle(&mut self, spare: &mut Spare) -> Result<Option<pb::CertifySpan>> {
-        let Some((offset, writing)) = self.in_flight.take() else { return Ok(None) };
-        let (written, _) = writing.await.map_err(|error| ClientError::WriteFailed {
-            path: self.what.to_string(),
-            what: error.to_string(),
-        })??;
-        if self.avoid.len() + written.avoid.len() <= AVOID_MAX {
-            self.avoid.extend(written.avoid);
-        } else {
-            // With this many failures, the services themselves were not at fault.
-            self.avoid.clear();
-        }
-        let (data, parity) = written.encoded.into_buffers();
-        spare.data.extend(data);
-        spare.parity.extend(parity);
-        Ok(Some(pb::CertifySpan { offset, proofs: written.proofs }))
-    }
-
-    /// Waits for the blocks of the last span.
+    /// Waits for the blocks of all spans.
     pub async fn settle_last(&mut self) -> Result<()> {
         if let Some(certify) = self.settle(&mut Spare::default()).await? {
             self.certify = Some(certify);
@@ -525,7 +472,9 @@ impl EdenFile {
 
     /// Gives the file up. Dropping it does so too, in the background.
     pub async fn abandon(self) {
-        drop(self.in_flight);
+        for flight in self.flights {
+            flight.give_up().await;
+        }
         if let Some(attempt) = self.attempt {
             attempt.begun.give_up().await;
         }

@@ -7,6 +7,8 @@ pub(crate) mod buffers;
 pub(crate) mod cached;
 pub(crate) mod eden;
 pub(crate) mod explain;
+pub(crate) mod extra_memory;
+pub(crate) mod fetching;
 pub(crate) mod from_peers;
 pub(crate) mod hard_link;
 pub(crate) mod home;

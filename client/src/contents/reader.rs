@@ -78,8 +78,8 @@ impl Client {
             let want = Want { at, attributes: true, spans: true, follow: true, ..Want::default() };
             let walked = self.walk(start, path, want, what).await?;
             let reader = FileReader::new(self, walked.inode, walked.opened(), what, Arc::default())?;
-            if !at.is_unset() {
-                // What was there then may have been deleted long ago, and be collected at any moment.
+            if !at.is_unset() && !self.shared.map().has_level_needs {
+                // What was there then may be collected at any moment. From level 4 on, a file that stays open is reported as in use.
                 *reader.open.held.lock() = None;
             }
             reader.hold();

@@ -1,6 +1,7 @@
 //! Reads what one span has: makes the fetches of the plan, hedges late ones, and tries again after failures
 //! (CL-1, CL-2, CL-13).
 
+mod hedging;
 mod parts;
 
 use futures_util::future::BoxFuture;
@@ -16,12 +17,13 @@ use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
-use futures_util::future::Either;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
+use self::hedging::Watch;
 use crate::Client;
+use crate::contents::fetching::Fetching;
 use crate::error::{ClientError, Refusal, Result};
 use crate::metrics::Kind;
 
@@ -107,11 +109,6 @@ struct Attempt {
     away: Vec<BlockServiceId>,
     /// Blocks that are not where the span says.
     missing: Vec<BadBlock>,
-}
-
-enum Event {
-    Fetched(Fetch, Result<Vec<Bytes>, FetchFailure>),
-    Late(u32),
 }
 
 /// Fetches of one attempt, kept if the caller wants a report.
@@ -255,22 +252,23 @@ impl SpanReader {
         let shared = &self.client.shared;
         let (known, turn) = (shared.standing(), shared.turn());
         let standing = |service| if late == Some(service) { Standing::Slow } else { known(service) };
+        let crowded = self.crowded(span, wanted, standing);
+        let standing = |service| if crowded.contains(&service) { Standing::Slow } else { standing(service) };
         let mut machine = match wanted.clone() {
             Wanted::Bytes(range) => ReadSpan::new(span.clone(), range, standing, turn),
             Wanted::Block(index, stripes) => ReadSpan::block(span.clone(), index, stripes, standing, turn),
         };
         let mut told = Told { listener: self.listener.as_deref(), span: span.offset, fetches: Vec::new() };
         let mut events = FuturesUnordered::new();
+        let mut watch = Watch::new(shared);
+        // An object has no other block to ask for.
+        let hedges = shared.options.hedge && span.storage_class != CLASS_CLOUD;
         let (mut away, mut missing) = (Vec::new(), Vec::new());
         loop {
             match machine.poll() {
                 Some(ReadStep::Fetch(fetch)) => {
                     told.began(fetch);
-                    events.push(Either::Left(self.fetch(fetch)));
-                    // An object has no other block to ask for.
-                    if shared.options.hedge && span.storage_class != CLASS_CLOUD {
-                        events.push(Either::Right(self.hedge(fetch)));
-                    }
+                    events.push(self.fetch(watch.add(fetch)));
                 }
                 Some(ReadStep::Report(bad)) if bad.damage == Damage::Missing => missing.push(bad),
                 Some(ReadStep::Report(bad)) => {
@@ -283,29 +281,26 @@ impl SpanReader {
                     return Ok(Attempt { read: Ok(bytes), away, missing });
                 }
                 Some(ReadStep::Lost(words)) => return Ok(Attempt { read: Err(words), away, missing }),
-                None => match events.next().await {
-                    Some(Event::Fetched(Fetch { id, service, .. }, fetched)) => {
+                None => tokio::select! {
+                    biased;
+                    next = events.next() => {
+                        let unfinished = || self.corrupt("a read did not finish".to_owned());
+                        let (Fetch { id, service, .. }, fetched) = next.ok_or_else(unfinished)?;
                         if fetched.is_err() {
                             self.note_late(told.still_late().filter(|fetch| fetch.id == id));
                         }
                         told.ended(id, &fetched);
+                        away.extend(matches!(fetched, Err(FetchFailure::Unreachable(_))).then_some(service));
                         match fetched {
                             Ok(pieces) => machine.fetched(id, pieces),
-                            Err(failure) => {
-                                away.extend(
-                                    matches!(failure, FetchFailure::Unreachable(_)).then_some(service),
-                                );
-                                machine.failed(id, failure);
-                            }
+                            Err(failure) => machine.failed(id, failure),
                         }
                     }
-                    Some(Event::Late(id)) if machine.waits_for(id) => {
+                    id = watch.next_late(), if hedges => {
                         told.late(id);
                         shared.counters.hedges.add(1);
                         machine.late(id);
                     }
-                    Some(Event::Late(_)) => {}
-                    None => return Err(self.corrupt("a read did not finish".to_owned())),
                 },
             }
         }
@@ -319,28 +314,24 @@ impl SpanReader {
         }
     }
 
-    async fn fetch(&self, fetch: Fetch) -> Event {
-        let (shared, started) = (&self.client.shared, Instant::now());
-        let fetched = shared.fetch_block(fetch).await;
+    async fn fetch(&self, fetching: Arc<Fetching>) -> (Fetch, Result<Vec<Bytes>, FetchFailure>) {
+        let shared = &self.client.shared;
+        let fetch = fetching.fetch;
+        let fetched = loop {
+            tokio::select! {
+                biased;
+                fetched = shared.fetch_watched(&fetching) => break fetched,
+                () = fetching.until_paused_is(true) => fetching.until_paused_is(false).await,
+            }
+        };
         match &fetched {
-            Ok(_) => shared.fetch_answered(fetch.service, fetch.length, started.elapsed()),
+            Ok(_) => shared.fetch_answered(fetch.service, fetch.length, fetching.took()),
             Err(FetchFailure::Unreachable(why)) => {
                 tracing::debug!(block = %fetch.block, block_service = %fetch.service, %why, "block not fetched");
             }
             Err(_) => {}
         }
-        Event::Fetched(fetch, fetched)
-    }
-
-    /// Says when a fetch is late: at once when there is budget for a hedge, else when it has taken far too long.
-    async fn hedge(&self, fetch: Fetch) -> Event {
-        let (latencies, most) = (&self.client.shared.latencies, self.client.shared.options.hedge_after_max);
-        let after = latencies.lock().hedge_after(fetch.service, fetch.length, most);
-        sleep(after).await;
-        if !latencies.lock().pay() {
-            sleep(most.saturating_sub(after)).await;
-        }
-        Event::Late(fetch.id)
+        (fetch, fetched)
     }
 }
 

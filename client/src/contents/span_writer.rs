@@ -1,6 +1,7 @@
 //! Writes the blocks of one span, all at once, and has the shard place those elsewhere that fail or whose host is silent (CL-5, CL-20).
 //! If the disks do not take the span as it is, it is sent again: in another layout, or to a bucket.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +13,13 @@ use eggs_client_core::silence::LOOK_EVERY;
 use eggs_client_core::write::{Instead, WriteBlock, WriteSpan, WriteStep};
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
+use crate::connection::sending::Race;
 use crate::connection::shared::Shared;
-use crate::contents::blocks_together::Ended;
+use crate::contents::blocks_together::{Ended, Parcel};
 use crate::error::{ClientError, Refusal, Result};
 
 /// How often to ask for places again if those that the leader chose do not fit any more.
@@ -30,6 +33,8 @@ const RETURNS_MAX: usize = 2;
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
 /// The next request of a writer certifies its last span, unless it pauses for this long.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Between two tries of a span to join its file.
+const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 pub(crate) struct SpanWriter {
     pub shared: Arc<Shared>,
@@ -105,9 +110,16 @@ impl SpanWriter {
     ) -> Result<Vec<Bytes>> {
         let (mut writing, mut look) = (FuturesUnordered::new(), pin!(sleep(LOOK_EVERY)));
         machine.silent(self.shared.silent_disks());
+        let mut race = Race::new(&self.shared, encoded.layout);
+        let mut alone = BTreeMap::<usize, AbortHandle>::new();
         let proofs = loop {
             match machine.poll() {
-                Some(WriteStep::Write(block)) => unsent.push(block),
+                Some(WriteStep::Write(block)) => {
+                    if let Some(former) = alone.remove(&block.index) {
+                        former.abort();
+                    }
+                    unsent.push(block);
+                }
                 Some(WriteStep::Replace { indexes, avoid }) => {
                     let mut result = self.replace(machine, &indexes, &avoid).await?;
                     if is_refused(&result, ShardError::NoBlockServices) && !machine.is_fitted() {
@@ -120,7 +132,8 @@ impl SpanWriter {
                     match self.replace(machine, &indexes, &avoid).await? {
                         result if is_refused(&result, ShardError::NoBlockServices) => machine.not_moved(),
                         result => {
-                            tracing::debug!(file = %self.file, ?indexes, "a host does not answer; placing its blocks elsewhere");
+                            tracing::debug!(file = %self.file, ?indexes, "a host is silent or slow; placing its blocks elsewhere");
+                            race.has_moved(&avoid);
                             self.replaced(machine, result)?;
                         }
                     }
@@ -131,19 +144,30 @@ impl SpanWriter {
                 }
                 None => {
                     let awaited = unsent.drain(..).filter(|block| machine.awaits(block));
-                    let parcels = self.shared.parcels(awaited, encoded).into_iter();
-                    writing.extend(parcels.map(|parcel| self.shared.write_parcel(parcel, encoded)));
+                    for parcel in self.shared.parcels(awaited, encoded) {
+                        let (abort, registration) = AbortHandle::new_pair();
+                        if let Parcel::Alone(block) = &parcel {
+                            race.begin(block);
+                            alone.insert(block.index, abort);
+                        }
+                        writing.push(Abortable::new(self.shared.write_parcel(parcel, encoded), registration));
+                    }
                     tokio::select! {
                         biased;
                         next = writing.next() => {
                             let nothing = || ClientError::protocol("a write did not finish");
-                            for ended in next.ok_or_else(nothing)? {
+                            for ended in next.ok_or_else(nothing)?.unwrap_or_default() {
+                                race.end(ended.0.block);
                                 self.ended(machine, ended);
                             }
                         }
                         () = &mut look => {
                             self.shared.probe(machine.awaited());
                             machine.silent(self.shared.silent_disks());
+                            // An eden file lists only so many replaced blocks, and a long one needs them for failures.
+                            if let Some(disks) = race.loser().filter(|_| self.offset == 0) {
+                                machine.slow(disks);
+                            }
                             look.set(sleep(LOOK_EVERY));
                         }
                     }
@@ -160,16 +184,33 @@ impl SpanWriter {
         Ok(proofs)
     }
 
-    /// Certifies a span after a pause, so that the cluster counts it in what it can lose (SH-24). The writer certifies it again, so
-    /// it does not matter what the shard answers.
-    pub async fn certify_later(self, certify: pb::CertifySpan) {
-        let early = pb::CertifyEarly { file: self.file.0, cookie: self.cookie, certify: Some(certify) };
-        let op = write_op::Op::CertifyEarly(early);
+    /// Certifies a span after a pause, so that the cluster counts it in what it can lose (SH-24). The writer does so again, so a
+    /// refusal matters only if the span is aside: then those before it may not have joined the file yet.
+    pub async fn certify_later(self, certify: pb::CertifySpan, joins: Option<pb::JoinedFile>) {
+        let SpanWriter { file: InodeId(file), cookie, .. } = self;
+        let certify = Some(certify);
+        let op = match joins {
+            None => write_op::Op::CertifyEarly(pb::CertifyEarly { file, cookie, certify }),
+            Some(_) => write_op::Op::ExtendEden(pb::ExtendEden {
+                file,
+                cookie,
+                certify,
+                joins,
+                ..Default::default()
+            }),
+        };
+        let mut pause = PAUSE;
         loop {
-            sleep(PAUSE).await;
-            let is_known = self.shared.map().has_level_placeholders;
-            if is_known && self.shared.write_one(self.file, op.clone()).await.is_ok() {
-                return;
+            sleep(pause).await;
+            if !self.shared.map().has_level_placeholders {
+                continue;
+            }
+            match self.shared.write_one(self.file, op.clone()).await {
+                Ok(result) if joins.is_some() && is_refused(&result, ShardError::BadSpan) => {
+                    pause = PAUSE_MAX.min(2 * pause);
+                }
+                Ok(_) => return,
+                Err(_) => {}
             }
         }
     }

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::connection::lease::Fence;
 use crate::contents::buffers;
-use crate::contents::eden::{EdenFile, Prepared, Spare};
+use crate::contents::eden::{EdenFile, Overlap, Prepared, Spare};
 use crate::contents::local_file::{Found, blocking, read_span};
 use crate::contents::writer::compose::Composer;
 use crate::error::{ClientError, Result};
@@ -48,7 +48,8 @@ const ENCODE_HERE_MAX: usize = 128 << 10;
 /// There is no time limit: the cluster keeps what was written while the writer exists and the runtime on
 /// which it was made runs.
 ///
-/// At most two spans are in memory: one whose blocks are being written, and one that is being filled.
+/// Two spans are in memory: one whose blocks are being written, and one that is being filled. A cluster with several hosts or hard disks
+/// gets more at a time. For these, all streams and writers of a process share a sixteenth of the host's memory, and at most 1 GiB.
 #[derive(Debug)]
 pub struct FileWriter {
     directory: Directory,
@@ -71,13 +72,15 @@ pub struct FileWriter {
 impl FileWriter {
     pub(crate) fn new(directory: &Directory, name: &[u8], options: &CreateOptions) -> Result<FileWriter> {
         let (name, what) = directory.checked(name)?;
-        Ok(FileWriter {
+        let mut writer = FileWriter {
             claim: directory.claim().for_name(directory.inode, &name),
             counted: Vec::new(),
             name,
             composer: Composer::new(directory),
             ..FileWriter::nameless(directory, what, options)
-        })
+        };
+        writer.eden.overlap = Overlap::Allowed(Vec::new());
+        Ok(writer)
     }
 
     /// Of contents that will get no name but take the place of others.
@@ -129,10 +132,13 @@ impl FileWriter {
         })
     }
 
-    /// Makes spans shorter than the policies allow, to save memory. Call it before the first write.
+    /// Makes spans shorter than the policies allow, and sends one at a time, to save memory. Call it before the first write.
     #[doc(hidden)]
     pub fn limit_spans(&mut self, bytes_max: u64) {
         self.span_limit = bytes_max.max(1);
+        if bytes_max < self.directory.span_bytes_max() {
+            self.eden.overlap = Overlap::None;
+        }
     }
 
     fn span_max(&self) -> usize {

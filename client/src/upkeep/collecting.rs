@@ -129,11 +129,16 @@ impl Upkeep {
 
     /// One shard of each host that leads shards.
     pub fn shard_hosts(&self) -> Vec<ShardId> {
+        self.hosts_of(|_| true)
+    }
+
+    /// The same for some of the shards.
+    pub fn hosts_of(&self, is_wanted: impl Fn(ShardId) -> bool) -> Vec<ShardId> {
         // An old map is renewed.
         self.client.shared.map();
         let mut hosts = BTreeMap::<Arc<str>, ShardId>::new();
         self.client.shared.asker.leaders(|leaders| {
-            for shard in ShardId::all() {
+            for shard in ShardId::all().filter(|&shard| is_wanted(shard)) {
                 if let Some(leader) = leaders.leader(shard.into()) {
                     hosts.entry(Arc::clone(leader)).or_insert(shard);
                 }

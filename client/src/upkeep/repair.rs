@@ -99,6 +99,21 @@ impl Upkeep {
         shared.unless_silent(block.service, shared.write_block(&block, &pieces)).await
     }
 
+    /// From now on, block services do not count the requests of this client as those of users, and it pings less often.
+    pub fn work_in_background(&self) {
+        self.client.shared.is_upkeep.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.client.shared.connect_again();
+    }
+
+    /// The counts of the daemon that has a disk. `None` if it does not answer.
+    pub async fn load_of(&self, disk: eggs_proto::BlockServiceId) -> Option<pb::BlockStatsReply> {
+        let shared = &self.client.shared;
+        let mut service = crate::contents::blocks::client(shared.map().service(disk)?.bulk.clone());
+        let asking = service.stats(pb::BlockStatsRequest { header: Some(shared.header()) });
+        let reply = tokio::time::timeout(shared.options.block_timeout, asking).await.ok()?;
+        reply.ok().map(tonic::Response::into_inner)
+    }
+
     /// Has blocks checked where they are. The results are in the order of the blocks.
     pub async fn check_blocks(&self, blocks: Vec<pb::ExpectedBlock>) -> Vec<BlockVerdict> {
         self.client.shared.check_many(blocks).await.into_iter().map(BlockVerdict::from).collect()

@@ -68,6 +68,7 @@ impl EdenFile {
         let (mut new, blocks) = span.describe(0, &shared, &BTreeSet::new(), false);
         if let Some(pb::new_span::Body::Blocks(blocks)) = &mut new.body {
             blocks.avoid.clear();
+            blocks.busy.clear();
         }
         let Some((blocks, encoded)) = blocks.zip(span.into_encoded()) else { return Ok(None) };
         let writes = reservation.into_writes(&blocks);

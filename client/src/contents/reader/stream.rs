@@ -1,9 +1,10 @@
 //! Reads a file in order, ahead of its consumer.
 //!
-//! Memory: [`crate::Options::read_ahead`] bytes and one segment.
+//! Memory: [`crate::Options::read_ahead`] bytes and one segment. On a wide cluster, a consumer that waits gets [`extra_memory`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::crc::Crc;
@@ -12,12 +13,24 @@ use eggs_client_core::span::Body;
 use futures_util::future::BoxFuture;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::contents::extra_memory::{self, ExtraMemory};
 use crate::contents::reader::Open;
 use crate::contents::resolver::Chunk;
 use crate::error::{ClientError, Result};
+use crate::types::DEFAULT_READ_AHEAD;
 
 /// Bytes a stream fetches as one: several messages from each block.
 const SEGMENT_BYTES: u64 = 8 << 20;
+
+/// The window doubles whenever the consumer has waited for this long.
+const WIDENS_AFTER: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+struct Segment {
+    length: u64,
+    read: AbortOnDropHandle<Result<Vec<Chunk>>>,
+    _memory: Option<ExtraMemory>,
+}
 
 /// Reads a file in order, ahead of its consumer.
 #[derive(Debug)]
@@ -26,7 +39,7 @@ pub struct FileStream {
     /// Bytes before this are in flight, ready, or given out.
     scheduled: u64,
     end: u64,
-    in_flight: VecDeque<(u64, AbortOnDropHandle<Result<Vec<Chunk>>>)>,
+    in_flight: VecDeque<Segment>,
     ready: VecDeque<Bytes>,
     /// Fetched ahead; it grows with what is read, when it began small.
     window: u64,
@@ -39,7 +52,8 @@ pub struct FileStream {
 impl FileStream {
     /// From `offset`, which is inside the file or its end.
     pub(crate) fn new(open: Arc<Open>, offset: u64) -> FileStream {
-        let window = open.resolver.reading.client.shared.options.read_ahead.max(1);
+        let shared = &open.resolver.reading.client.shared;
+        let window = shared.options.read_ahead.max(1);
         FileStream {
             scheduled: offset,
             end: open.metadata.size,
@@ -117,15 +131,25 @@ impl FileStream {
 
     async fn advance(&mut self) -> Result<Option<Vec<Chunk>>> {
         self.schedule().await?;
-        let Some((_, segment)) = self.in_flight.pop_front() else {
+        let Some(mut segment) = self.in_flight.pop_front() else {
             return match self.crc.take() {
                 Some(crc) => self.open.check_crc(crc.value).map(|()| None),
                 None => Ok(None),
             };
         };
-        let failed = |error: tokio::task::JoinError| self.open.corrupt(error.to_string());
-        let chunks = segment.await.map_err(failed)??;
-        self.window = self.window.saturating_mul(2).min(self.window_max);
+        let wide_window = self.wide_window();
+        let read = loop {
+            if !(self.window_max..wide_window).contains(&self.window) {
+                break segment.read.await;
+            }
+            if let Ok(read) = tokio::time::timeout(WIDENS_AFTER, &mut segment.read).await {
+                break read;
+            }
+            self.window = wide_window.min(2 * self.window);
+            self.schedule().await?;
+        };
+        let chunks = read.map_err(|error| self.open.corrupt(error.to_string()))??;
+        self.window = self.window.saturating_mul(2).min(self.window_max).max(self.window);
         // Before the consumer works on these, more are on their way.
         self.schedule().await?;
         if let Some(crc) = &mut self.crc {
@@ -134,16 +158,28 @@ impl FileStream {
         Ok(Some(chunks))
     }
 
+    /// How far the window grows while the consumer waits. A caller that has asked for less than usual gets no more.
+    fn wide_window(&self) -> u64 {
+        let width = self.open.resolver.reading.client.shared.map_at_hand().width;
+        if self.window_max < DEFAULT_READ_AHEAD { 0 } else { width.ahead_bytes() }
+    }
+
     async fn schedule(&mut self) -> Result<()> {
-        while self.scheduled < self.end
-            && self.in_flight.iter().map(|(length, _)| length).sum::<u64>() < self.window
-        {
+        let ahead = |segments: &VecDeque<Segment>| segments.iter().map(|segment| segment.length).sum::<u64>();
+        while self.scheduled < self.end && ahead(&self.in_flight) < self.window {
             self.open.hold();
-            let end = self.scheduled + self.segment_bytes().await?;
+            let length = self.segment_bytes().await?;
+            let is_extra = ahead(&self.in_flight) >= self.window_max;
+            let memory = is_extra.then(|| extra_memory::take(length)).flatten();
+            if is_extra && memory.is_none() {
+                break;
+            }
+            let end = self.scheduled + length;
             let range = self.scheduled..end;
             let open = self.open.clone();
             let read = async move { open.resolver.read(range).await };
-            self.in_flight.push_back((end - self.scheduled, AbortOnDropHandle::new(tokio::spawn(read))));
+            let read = AbortOnDropHandle::new(tokio::spawn(read));
+            self.in_flight.push_back(Segment { length, read, _memory: memory });
             self.scheduled = end;
         }
         Ok(())

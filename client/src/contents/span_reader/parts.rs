@@ -70,6 +70,16 @@ impl SpanReader {
         }
     }
 
+    /// Ends when a part is late: at once when there is budget for a hedge, else when it has taken far too long.
+    async fn hedge(&self, fetch: Fetch) {
+        let (latencies, most) = (&self.client.shared.latencies, self.client.shared.options.hedge_after_max);
+        let after = latencies.lock().hedge_after(fetch.service, fetch.length, most);
+        sleep(after).await;
+        if !latencies.lock().pay() {
+            sleep(most.saturating_sub(after)).await;
+        }
+    }
+
     /// Gets a part from the other blocks of its span.
     async fn substitute(&self, span: &StoredSpan, part: &CellPart) -> Option<Bytes> {
         let shared = &self.client.shared;

@@ -122,8 +122,8 @@ fn a_snapshot_keeps_what_was_there_until_it_is_removed() {
     assert_eq!(stat["kept"], "by snapshot before", "{stat}");
 
     ctl.ok("snapshot rm before /d");
-    // What was read a moment ago is held for an hour.
-    until("the other one is gone", LIMIT, || (dead(&ctl, "/e/below") == ["/e/below/f"]).then_some(()));
+    // The read has written no hold, which would keep the file for an hour.
+    until("both are gone", LIMIT, || dead(&ctl, "/e/below").is_empty().then_some(()));
     ctl.refused("snapshot rm before /d", &["/d", "no snapshot before"]);
     ctl.assert_clean();
     up.stop();

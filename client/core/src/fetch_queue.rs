@@ -1,0 +1,176 @@
+//! The fetches of one client from one host, and the choice between hosts (ADR 0087).
+//!
+//! A host sends all its answers in turns. If a reader asked for all of its read-ahead at once, the first bytes would arrive with the last.
+//! So long fetches wait here in order, and only as many run as the host delivers in about a third of a second.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_proto::BlockServiceId;
+
+/// Shorter fetches never wait, since a program probably waits for them.
+pub const LONG_FETCH_BYTES: u64 = 1 << 20;
+/// Two usual fetches may always run, so that the link does not idle between them.
+const RUNNING_BYTES_MIN: u64 = 4 << 20;
+/// What was delivered counts half after this time.
+const HALF_LIFE: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket(u64);
+
+#[derive(Debug, Clone, Copy)]
+struct Entry {
+    disk: BlockServiceId,
+    bytes: u64,
+}
+
+/// `W` wakes a fetch that has waited.
+#[derive(Debug)]
+pub struct FetchQueue<W> {
+    next: u64,
+    waiting: BTreeMap<Ticket, (Entry, W)>,
+    running: BTreeMap<Ticket, Entry>,
+    running_bytes: u64,
+    delivered_bytes: f64,
+    delivered_at: Duration,
+}
+
+impl<W> Default for FetchQueue<W> {
+    fn default() -> Self {
+        FetchQueue {
+            next: 0,
+            waiting: BTreeMap::new(),
+            running: BTreeMap::new(),
+            running_bytes: 0,
+            delivered_bytes: 0.0,
+            delivered_at: Duration::ZERO,
+        }
+    }
+}
+
+impl<W> FetchQueue<W> {
+    /// Adds a fetch. It may start once its `waker` is dropped, which may be at once.
+    pub fn add(&mut self, disk: BlockServiceId, bytes: u64, waker: W) -> Ticket {
+        self.next += 1;
+        let ticket = Ticket(self.next);
+        self.start_or_keep(ticket, Entry { disk, bytes }, waker);
+        ticket
+    }
+
+    /// Removes a fetch that has ended or was given up, and starts others.
+    pub fn remove(&mut self, ticket: Ticket, delivered_bytes: u64, now: Duration) {
+        self.waiting.remove(&ticket);
+        let Some(entry) = self.running.remove(&ticket) else { return };
+        self.running_bytes -= entry.bytes;
+        let age = now.saturating_sub(self.delivered_at);
+        self.delivered_bytes =
+            self.delivered_bytes * 0.5_f64.powf(age.div_duration_f64(HALF_LIFE)) + delivered_bytes as f64;
+        self.delivered_at = now;
+        for (ticket, (entry, waker)) in std::mem::take(&mut self.waiting) {
+            self.start_or_keep(ticket, entry, waker);
+        }
+    }
+
+    /// Every disk may have one fetch, so a hung one holds up no other.
+    fn start_or_keep(&mut self, ticket: Ticket, entry: Entry, waker: W) {
+        let has_room = self.running_bytes < RUNNING_BYTES_MIN.max(self.delivered_bytes as u64);
+        if has_room
+            || entry.bytes < LONG_FETCH_BYTES
+            || self.running.values().all(|other| other.disk != entry.disk)
+        {
+            self.running_bytes += entry.bytes;
+            self.running.insert(ticket, entry);
+        } else {
+            self.waiting.insert(ticket, (entry, waker));
+        }
+    }
+
+    pub fn running_bytes(&self) -> u64 {
+        self.running_bytes
+    }
+
+    /// Of running and waiting fetches.
+    pub fn bytes(&self) -> u64 {
+        self.running_bytes + self.waiting.values().map(|(entry, _)| entry.bytes).sum::<u64>()
+    }
+}
+
+/// A block of a span that could be asked for.
+#[derive(Debug, Clone, Copy)]
+pub struct Source<H> {
+    pub disk: BlockServiceId,
+    pub host: H,
+    /// Of the queue of its host.
+    pub queued_bytes: u64,
+    /// With this block, another one must be computed.
+    pub is_parity: bool,
+}
+
+/// Any `needed` blocks give whole stripes. Returns the others: those behind the longest queues. Parity costs computing time, so it is
+/// read only where that saves more than one fetch of `bytes` of waiting.
+pub fn passed_over<H: PartialEq>(
+    mut sources: Vec<Source<H>>,
+    needed: usize,
+    bytes: u64,
+) -> Vec<BlockServiceId> {
+    let cost = |source: &Source<H>| source.queued_bytes + if source.is_parity { bytes + 1 } else { 0 };
+    for _ in 0..needed {
+        let Some(best) = (0..sources.len()).min_by_key(|&at| cost(&sources[at])) else { break };
+        let chosen = sources.remove(best);
+        for source in sources.iter_mut().filter(|source| source.host == chosen.host) {
+            source.queued_bytes += bytes;
+        }
+    }
+    sources.iter().map(|source| source.disk).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FETCH: u64 = 2 << 20;
+    const DISK: BlockServiceId = BlockServiceId(1);
+
+    #[test]
+    fn long_fetches_wait_in_order_and_hold_up_no_others() {
+        let mut queue = FetchQueue::default();
+        let tickets = [(); 5].map(|()| queue.add(DISK, FETCH, ()));
+        assert!(queue.waiting.keys().eq(&tickets[2..]));
+        queue.remove(tickets[2], 0, Duration::ZERO);
+        queue.remove(tickets[0], 0, Duration::ZERO);
+        queue.add(DISK, 4096, ());
+        queue.add(BlockServiceId(2), FETCH, ());
+        assert!(queue.waiting.keys().eq(&tickets[4..]));
+        assert_eq!(queue.bytes(), 4 * FETCH + 4096);
+    }
+
+    #[test]
+    fn a_quicker_host_gets_more_at_once() {
+        for (millis, running) in [(1000, 2..4), (20, 16..21)] {
+            let mut queue = FetchQueue::default();
+            let tickets = [(); 200].map(|()| queue.add(DISK, FETCH, ()));
+            for (n, ticket) in (0..100).zip(tickets) {
+                queue.remove(ticket, FETCH, Duration::from_millis(n * millis));
+            }
+            assert!(running.contains(&queue.running.len()), "{millis} ms: {}", queue.running.len());
+        }
+    }
+
+    #[test]
+    fn parity_is_read_only_in_place_of_a_long_wait() {
+        for (hosts, queued, expected) in [
+            ([0, 1, 2, 3, 4, 5], [0, 1, 1, 0, 0, 0], [4, 5]),
+            ([0, 1, 2, 3, 4, 5], [0, 2, 0, 0, 3, 0], [1, 4]),
+            ([0, 0, 1, 1, 2, 2], [0; 6], [4, 5]),
+            ([0; 6], [9; 6], [4, 5]),
+        ] {
+            let source = |n: usize| Source {
+                disk: BlockServiceId(n as u64),
+                host: hosts[n],
+                queued_bytes: queued[n] * FETCH,
+                is_parity: n >= 4,
+            };
+            assert_eq!(passed_over((0..6).map(source).collect(), 4, FETCH), expected.map(BlockServiceId));
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The blocks that a client is sending, so that new spans go to other hosts, and blocks leave a host that is far behind (CL-22).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use eggs_client_core::layout::Layout;
+use eggs_client_core::pace::Transfer;
+use eggs_client_core::write::WriteBlock;
+use eggs_proto::limits::BUSY_DISKS_MAX;
+use eggs_proto::{BlockId, BlockServiceId};
+
+use crate::connection::map::Map;
+use crate::connection::shared::Shared;
+
+/// Shorter blocks disappear into buffers, so their progress shows nothing.
+const LONG_BLOCK_BYTES: u32 = 512 << 10;
+/// New spans avoid a host that was far behind for this long. Then one of them finds out again.
+const SLOW_FOR: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Default)]
+pub(crate) struct Sending {
+    /// With the bytes that their connections have taken.
+    blocks: BTreeMap<BlockId, (BlockServiceId, Arc<AtomicUsize>)>,
+    /// The disks of the last host that was far behind, and when that was.
+    slow: Option<(Vec<u64>, Instant)>,
+}
+
+/// A block counts as being sent until this is dropped.
+pub(crate) struct Sent<'a> {
+    shared: &'a Shared,
+    block: BlockId,
+    pub bytes: Arc<AtomicUsize>,
+}
+
+impl Drop for Sent<'_> {
+    fn drop(&mut self) {
+        self.shared.sending.lock().blocks.remove(&self.block);
+    }
+}
+
+impl Shared {
+    pub fn begin_sending(&self, block: &WriteBlock) -> Sent<'_> {
+        let bytes = Arc::default();
+        self.sending.lock().blocks.insert(block.block, (block.service, Arc::clone(&bytes)));
+        Sent { shared: self, block: block.block, bytes }
+    }
+
+    /// For `NewBlocks.busy` of a new span.
+    pub fn busy_disks(&self, layout: Layout) -> Vec<u64> {
+        let most = if layout.block_size() < LONG_BLOCK_BYTES { 0 } else { BUSY_DISKS_MAX };
+        self.sending.lock().blocks.values().take(most).map(|(disk, _)| disk.0).collect()
+    }
+
+    /// The disks that a new span should avoid because their host is slow.
+    pub fn slow_disks(&self, layout: Layout) -> Vec<u64> {
+        let slow = self.sending.lock().slow.clone();
+        let slow = slow
+            .filter(|(_, since)| since.elapsed() < SLOW_FOR && can_spare_host(&self.map_at_hand(), layout));
+        slow.map(|(disks, _)| disks).unwrap_or_default()
+    }
+}
+
+/// Whether a span can do without a host, and still survive the loss of another one.
+fn can_spare_host(map: &Map, layout: Layout) -> bool {
+    layout.fitting().is_some()
+        && layout.block_size() >= LONG_BLOCK_BYTES
+        && map.writable_hosts.saturating_sub(1) * layout.parity() >= layout.blocks()
+}
+
+/// Compares the blocks of one span while they are sent.
+pub(crate) struct Race<'a> {
+    shared: &'a Shared,
+    map: Arc<Map>,
+    layout: Layout,
+    runners: BTreeMap<BlockId, Runner>,
+    loser: Option<Vec<u64>>,
+}
+
+struct Runner {
+    disk: BlockServiceId,
+    began: Instant,
+    host_bytes_before: u64,
+    result: Option<Transfer>,
+}
+
+impl Race<'_> {
+    pub fn new(shared: &Shared, layout: Layout) -> Race<'_> {
+        Race { shared, map: shared.map_at_hand(), layout, runners: BTreeMap::new(), loser: None }
+    }
+
+    pub fn begin(&mut self, block: &WriteBlock) {
+        if block.attempt == 1 && can_spare_host(&self.map, self.layout) {
+            let host_bytes_before = self.host_bytes(block.service);
+            let runner =
+                Runner { disk: block.service, began: Instant::now(), host_bytes_before, result: None };
+            self.runners.insert(block.block, runner);
+        }
+    }
+
+    pub fn end(&mut self, block: BlockId) {
+        if let Some(runner) = self.runners.remove(&block) {
+            let result = Some(self.transfer(block, &runner));
+            self.runners.insert(block, Runner { result, ..runner });
+        }
+    }
+
+    /// The disks of a host that is far behind. That ends the race.
+    pub fn loser(&mut self) -> Option<Vec<u64>> {
+        let transfers =
+            Vec::from_iter(self.runners.iter().map(|(&block, runner)| self.transfer(block, runner)));
+        let behind = self.runners.values().zip(&transfers).filter(|(_, own)| own.is_far_behind(&transfers));
+        let (runner, _) = behind.min_by_key(|(_, own)| own.host_bytes)?;
+        let host = &self.map.service(runner.disk)?.address;
+        let disks =
+            Vec::from_iter(self.map.disks().filter(|(_, address)| address == host).map(|(disk, _)| disk));
+        self.loser = Some(disks.clone());
+        self.runners.clear();
+        Some(disks)
+    }
+
+    /// The shard has found other places, and avoided these disks. So new spans can do without the loser in the same layout.
+    pub fn has_moved(&mut self, avoided: &[u64]) {
+        if let Some(disks) = self.loser.take_if(|disks| disks.iter().all(|disk| avoided.contains(disk))) {
+            self.shared.sending.lock().slow = Some((disks, Instant::now()));
+        }
+    }
+
+    fn host_bytes(&self, disk: BlockServiceId) -> u64 {
+        self.map.service(disk).map_or(0, |peer| peer.bulk.traffic().sent_bytes)
+    }
+
+    fn transfer(&self, block: BlockId, runner: &Runner) -> Transfer {
+        let length = u64::from(self.layout.block_size());
+        let host_bytes = self.host_bytes(runner.disk) - runner.host_bytes_before;
+        let taken =
+            self.shared.sending.lock().blocks.get(&block).map(|(_, bytes)| bytes.load(Ordering::Relaxed));
+        // Calls in memory pass no connection.
+        let done =
+            taken.map_or(
+                length,
+                |taken| if host_bytes == 0 { taken as u64 } else { host_bytes.min(taken as u64) },
+            );
+        runner.result.unwrap_or(Transfer { length, done, took: runner.began.elapsed(), host_bytes })
+    }
+}

@@ -1,0 +1,254 @@
+//! The spans of a file whose blocks are on their way (ADR 0087).
+//!
+//! An eden file has one span in progress. On a wide cluster, further spans are placed *aside*, each in an eden file of its own. They are
+//! written in any order, and *join* the file in order (SH-34).
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use eggs_client_core::write::WriteSpan;
+use eggs_proto::pb::write_op;
+use eggs_proto::{InodeId, pb};
+use futures_util::FutureExt as _;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{EdenFile, Form, Prepared, Spare, without_spans};
+use crate::contents::extra_memory::{self, ExtraMemory};
+use crate::contents::span_writer::{SpanWriter, Written, eden_reply};
+use crate::contents::unpublished::Unpublished;
+use crate::error::{ClientError, Result};
+
+/// Services remembered as bad for the spans to come.
+const AVOID_MAX: usize = 16;
+/// Spans that have not joined the file, because one before them is slow. Those that are written take no memory.
+const FLIGHTS_MAX: usize = 32;
+
+/// Whether a writer sends several spans at a time.
+#[derive(Debug)]
+pub(crate) enum Overlap {
+    None,
+    /// With the memory for all but one of them.
+    Allowed(Vec<ExtraMemory>),
+}
+
+/// A span that is placed, and not certified by its writer.
+#[derive(Debug)]
+pub(super) struct Flight {
+    /// Before `aside`: the blocks stop before their eden file is given up.
+    state: State,
+    offset: u64,
+    aside: Option<Aside>,
+}
+
+#[derive(Debug)]
+pub(super) struct Aside {
+    file: InodeId,
+    begun: Unpublished,
+}
+
+#[derive(Debug)]
+enum State {
+    Writing(AbortOnDropHandle<Result<(Written, Proven)>>),
+    Written(Proven),
+    Failed(ClientError),
+}
+
+#[derive(Debug)]
+struct Proven {
+    certify: pb::CertifySpan,
+    /// Certifies the span if its writer pauses.
+    _later: AbortOnDropHandle<()>,
+}
+
+impl Flight {
+    pub async fn give_up(self) {
+        drop(self.state);
+        if let Some(aside) = self.aside {
+            aside.begun.give_up().await;
+        }
+    }
+}
+
+impl EdenFile {
+    /// Places the next span and begins to write its blocks. Waits while too many are on their way.
+    pub async fn push(&mut self, span: Prepared, spare: &mut Spare) -> Result<()> {
+        match self.spans_at_a_time(&span) {
+            1 => self.push_in_line(span, spare).await,
+            most => Box::pin(self.push_aside(span, most, spare)).await,
+        }
+    }
+
+    fn spans_at_a_time(&self, span: &Prepared) -> usize {
+        let map = self.client.shared.map_at_hand();
+        match (&span.body, &self.overlap) {
+            (Form::Blocks { encoded, .. }, Overlap::Allowed(_))
+                if map.has_level_drives && !self.flights.is_empty() =>
+            {
+                map.width.spans(encoded.layout.blocks())
+            }
+            _ => 1,
+        }
+    }
+
+    /// One request certifies the span before and places this one.
+    async fn push_in_line(&mut self, span: Prepared, spare: &mut Spare) -> Result<()> {
+        let certify = self.settle(spare).await?.or_else(|| self.certify.take());
+        let (new, new_blocks) = span.describe(self.sum.length, &self.client.shared, &self.avoid, self.spills);
+        let reply = match &self.begun {
+            None => self.begin(Some(new), Vec::new()).await?,
+            Some(_) => self.extend(pb::ExtendEden { certify, span: Some(new), ..Default::default() }).await?,
+        };
+        let machine = new_blocks.map(|new_blocks| WriteSpan::answered(&new_blocks, &reply));
+        self.write(span, machine.transpose().map_err(ClientError::protocol)?, None)
+    }
+
+    async fn push_aside(&mut self, span: Prepared, most: usize, spare: &mut Spare) -> Result<()> {
+        while self.land_one(spare).now_or_never().is_some() {}
+        self.join_written().await?;
+        while !self.make_room(&span, most) {
+            self.land_one(spare).await;
+            self.join_written().await?;
+        }
+        let shared = &self.client.shared;
+        let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
+        let (new, new_blocks) = span.describe(0, shared, &self.avoid, self.spills);
+        let op =
+            pb::ExtendEden { file: file.0, cookie, span: Some(new), is_aside: true, ..Default::default() };
+        let (mut results, begun) =
+            Unpublished::begin(shared, file.shard(), vec![write_op::Op::ExtendEden(op)]).await?;
+        let result = results.pop().ok_or_else(|| ClientError::other_reply("write"))?;
+        let reply = eden_reply(result, &self.what)?;
+        let machine = new_blocks.map(|new_blocks| WriteSpan::answered(&new_blocks, &reply));
+        let aside = Aside { file: InodeId(reply.file), begun };
+        self.write(span, machine.transpose().map_err(ClientError::protocol)?, Some(aside))
+    }
+
+    /// Whether one more span may be sent now. A writer keeps the memory that it has got, because it keeps the buffers.
+    fn make_room(&mut self, span: &Prepared, most: usize) -> bool {
+        let writing = self.flights.iter().filter(|flight| matches!(flight.state, State::Writing(_))).count();
+        let (Overlap::Allowed(memory), Form::Blocks { encoded, .. }) = (&mut self.overlap, &span.body) else {
+            return writing == 0;
+        };
+        if writing >= most || self.flights.len() >= FLIGHTS_MAX {
+            return false;
+        }
+        if memory.len() < writing {
+            let layout = encoded.layout;
+            let buffers = if layout.is_mirrored() { 1 } else { layout.blocks() as u64 };
+            memory.extend(extra_memory::take(buffers * u64::from(layout.block_size())));
+        }
+        memory.len() >= writing
+    }
+
+    /// Begins to write the blocks of a span that has its places; nothing for one without blocks.
+    pub(super) fn write(
+        &mut self,
+        span: Prepared,
+        machine: Option<WriteSpan>,
+        aside: Option<Aside>,
+    ) -> Result<()> {
+        let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
+        let offset = self.sum.length;
+        self.sum = self.sum.then(span.sum());
+        let Some((encoded, machine)) = span.into_encoded().zip(machine) else { return Ok(()) };
+        let mut writer =
+            SpanWriter { shared: self.client.shared.clone(), file, cookie, what: self.what.clone(), offset };
+        let joins = aside.is_some().then_some(pb::JoinedFile { file: file.0, offset });
+        if let Some(aside) = &aside {
+            writer = SpanWriter { file: aside.file, offset: 0, ..writer };
+        }
+        let task = tokio::spawn(async move {
+            let written = writer.run(machine, encoded, Vec::new()).await?;
+            let certify = pb::CertifySpan { offset: writer.offset, proofs: written.proofs.clone() };
+            let later = tokio::spawn(writer.certify_later(certify.clone(), joins));
+            Ok((written, Proven { certify, _later: AbortOnDropHandle::new(later) }))
+        });
+        self.flights.push_back(Flight { state: State::Writing(AbortOnDropHandle::new(task)), offset, aside });
+        Ok(())
+    }
+
+    /// Waits for all spans. If only the file's own span was in progress, the caller must still certify it with the result.
+    pub(super) async fn settle(&mut self, spare: &mut Spare) -> Result<Option<pb::CertifySpan>> {
+        let has_aside = self.flights.iter().any(|flight| flight.aside.is_some());
+        while let Some(first) = self.flights.front() {
+            match &first.state {
+                State::Writing(_) => self.land_one(spare).await,
+                State::Written(proven) if !has_aside => {
+                    let certify = proven.certify.clone();
+                    self.flights.clear();
+                    return Ok(Some(certify));
+                }
+                State::Written(_) | State::Failed(_) => Box::pin(self.join_written()).await?,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits until the blocks of one more span are written or have failed.
+    async fn land_one(&mut self, spare: &mut Spare) {
+        let (at, ended) = poll_fn(|context| {
+            for (at, flight) in self.flights.iter_mut().enumerate() {
+                if let State::Writing(task) = &mut flight.state
+                    && let Poll::Ready(ended) = task.poll_unpin(context)
+                {
+                    return Poll::Ready((at, ended));
+                }
+            }
+            Poll::Pending
+        })
+        .await;
+        let ended = ended.map_err(|error| ClientError::WriteFailed {
+            path: self.what.to_string(),
+            what: error.to_string(),
+        });
+        self.flights[at].state = match ended.flatten() {
+            Ok((written, proven)) => {
+                self.learn_from(written, spare);
+                State::Written(proven)
+            }
+            Err(error) => State::Failed(error),
+        };
+    }
+
+    fn learn_from(&mut self, written: Written, spare: &mut Spare) {
+        if self.avoid.len() + written.avoid.len() <= AVOID_MAX {
+            self.avoid.extend(written.avoid);
+        } else {
+            // With this many failures, the services themselves were not at fault.
+            self.avoid.clear();
+        }
+        let (data, parity) = written.encoded.into_buffers();
+        spare.data.extend(data);
+        spare.parity.extend(parity);
+    }
+
+    /// Certifies the first spans, as far as they are written. After a failure of the shard it can be called again.
+    async fn join_written(&mut self) -> Result<()> {
+        while let Some(first @ Flight { state: State::Written(proven), .. }) = self.flights.front() {
+            self.join(first, proven).await?;
+            if let Some(mut aside) = self.flights.pop_front().and_then(|joined| joined.aside) {
+                aside.begun.published(aside.file);
+            }
+        }
+        self.flights.iter().try_for_each(|flight| match &flight.state {
+            State::Failed(error) => Err(error.clone()),
+            State::Writing(_) | State::Written(_) => Ok(()),
+        })
+    }
+
+    async fn join(&self, flight: &Flight, proven: &Proven) -> Result<()> {
+        let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
+        let op = pb::ExtendEden {
+            file: flight.aside.as_ref().map_or(file, |aside| aside.file).0,
+            cookie,
+            certify: Some(proven.certify.clone()),
+            joins: flight.aside.is_some().then_some(pb::JoinedFile { file: file.0, offset: flight.offset }),
+            ..Default::default()
+        };
+        let result = self.client.shared.write_one(file, write_op::Op::ExtendEden(op)).await?;
+        let Err(refusal) = eden_reply(result, &self.what) else { return Ok(()) };
+        // It may have joined during a pause, or by a request whose answer was lost.
+        let (_, stored) = self.stat().await?;
+        if stored.size > flight.offset { Ok(()) } else { Err(refusal) }
+    }
+}

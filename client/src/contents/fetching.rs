@@ -1,0 +1,151 @@
+//! A fetch that is under way: its place in the queue of its host, and how it is getting on. [`eggs_client_core::pace`] judges that.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use eggs_client_core::fetch_queue::Ticket;
+use eggs_client_core::pace::{Transfer, Wait};
+use eggs_client_core::read::Fetch;
+use eggs_wire::Traffic;
+use parking_lot::Mutex;
+use tokio::sync::{oneshot, watch};
+
+use crate::connection::map::Map;
+use crate::connection::peer::Peer;
+use crate::connection::shared::Shared;
+
+#[derive(Debug)]
+pub(crate) struct Fetching {
+    pub fetch: Fetch,
+    pub map: Arc<Map>,
+    /// While this is set, it is given up. Afterwards it begins again.
+    pub is_paused: watch::Sender<bool>,
+    began: Mark,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct State {
+    done: u64,
+    /// These two are `None` while it waits in the queue.
+    sent_at: Option<Instant>,
+    last_progress: Option<Mark>,
+    ended: Option<Mark>,
+}
+
+/// The connection to a host at one instant.
+#[derive(Debug, Clone, Copy)]
+struct Mark {
+    at: Instant,
+    traffic: Traffic,
+    asked_bytes: u64,
+}
+
+impl Mark {
+    fn now(peer: Option<&Peer>) -> Mark {
+        Mark {
+            at: Instant::now(),
+            traffic: peer.map(|peer| peer.bulk.traffic()).unwrap_or_default(),
+            asked_bytes: peer.map_or(0, |peer| peer.fetch_queue.lock().running_bytes()),
+        }
+    }
+}
+
+/// The fetch leaves the queue when this is dropped.
+pub(crate) struct Turn<'a> {
+    shared: &'a Shared,
+    fetching: &'a Fetching,
+    ticket: Option<Ticket>,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let peer = self.fetching.peer();
+        let mut state = self.fetching.state.lock();
+        state.ended = Some(Mark::now(peer));
+        if let Some((peer, ticket)) = peer.zip(self.ticket) {
+            peer.fetch_queue.lock().remove(ticket, state.done, self.shared.elapsed());
+        }
+    }
+}
+
+impl Fetching {
+    pub fn new(map: Arc<Map>, fetch: Fetch) -> Fetching {
+        Fetching {
+            fetch,
+            began: Mark::now(map.service(fetch.service)),
+            map,
+            is_paused: watch::Sender::new(false),
+            state: Mutex::default(),
+        }
+    }
+
+    pub fn peer(&self) -> Option<&Peer> {
+        self.map.service(self.fetch.service)
+    }
+
+    /// Waits until it may be sent. A bucket needs many requests at a time, so those never wait.
+    pub async fn turn<'a>(&'a self, shared: &'a Shared) -> Turn<'a> {
+        let Fetch { service, length, .. } = self.fetch;
+        let (waker, woken) = oneshot::channel();
+        let peer = self.peer().filter(|_| !self.map.is_bucket(service));
+        let ticket = peer.map(|peer| peer.fetch_queue.lock().add(service, length.into(), waker));
+        let turn = Turn { shared, fetching: self, ticket };
+        let _dropped = woken.await;
+        *self.state.lock() = State { sent_at: Some(Instant::now()), ..State::default() };
+        self.received(0);
+        turn
+    }
+
+    pub async fn until_paused_is(&self, wanted: bool) {
+        drop(self.is_paused.subscribe().wait_for(|&is_paused| is_paused == wanted).await);
+    }
+
+    pub fn received(&self, bytes: usize) {
+        let mut state = self.state.lock();
+        state.done += bytes as u64;
+        state.last_progress = Some(Mark::now(self.peer()));
+    }
+
+    /// The time since it was sent, or until it has ended.
+    pub fn took(&self) -> Duration {
+        let State { sent_at, ended, .. } = *self.state.lock();
+        sent_at.map_or(Duration::ZERO, |sent_at| ended.map_or_else(Instant::now, |end| end.at) - sent_at)
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.state.lock().ended.is_some()
+    }
+
+    pub fn transfer(&self) -> Transfer {
+        let State { done, ended, .. } = *self.state.lock();
+        let end = ended.unwrap_or_else(|| Mark::now(self.peer()));
+        let host_bytes = end.traffic.received_bytes - self.began.traffic.received_bytes;
+        Transfer { length: self.fetch.length.into(), done, took: end.at - self.began.at, host_bytes }
+    }
+
+    /// `None` while it waits in the queue.
+    pub fn wait(&self) -> Option<Wait> {
+        let since = self.state.lock().last_progress?;
+        let now = Mark::now(self.peer());
+        Some(Wait {
+            lasts: now.at - since.at,
+            host_bytes: now.traffic.received_bytes - since.traffic.received_bytes,
+            host_quiet_for: now.at - now.traffic.received_at.unwrap_or(since.at),
+            asked_bytes: now.asked_bytes.max(since.asked_bytes),
+        })
+    }
+
+    /// Ends when the fetch has stalled for `patience`.
+    pub async fn stalls(&self, patience: Duration) {
+        /// A trickle of other answers must not keep a hung fetch alive.
+        const LONGEST_FACTOR: u32 = 6;
+        let mut stalled = Duration::ZERO;
+        while stalled < patience {
+            tokio::time::sleep(patience.saturating_sub(stalled)).await;
+            stalled = self
+                .wait()
+                .map_or(Duration::ZERO, |wait| wait.stalled_for().max(wait.lasts / LONGEST_FACTOR));
+        }
+    }
+}

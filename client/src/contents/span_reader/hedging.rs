@@ -1,0 +1,164 @@
+//! Which blocks a read passes over from the start, and when it stops relying on one that it has asked for (CL-13, CL-22).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_client_core::fetch_queue::{LONG_FETCH_BYTES, Source, passed_over};
+use eggs_client_core::pace::Transfer;
+use eggs_client_core::read::{Fetch, Standing};
+use eggs_client_core::silence::LOOK_EVERY;
+use eggs_client_core::span::{Body, StoredSpan};
+use eggs_proto::BlockServiceId;
+use eggs_proto::limits::CLASS_HDD;
+
+use super::{SpanReader, Wanted};
+use crate::connection::shared::Shared;
+use crate::contents::fetching::Fetching;
+
+impl SpanReader {
+    /// The disks that a long read does without, because this client has asked more of their hosts than of others.
+    pub(super) fn crowded(
+        &self,
+        span: &StoredSpan,
+        wanted: &Wanted,
+        standing: impl Fn(BlockServiceId) -> Standing,
+    ) -> Vec<BlockServiceId> {
+        let shared = &self.client.shared;
+        let (Body::Blocks { layout, blocks }, Wanted::Bytes(range)) = (&span.body, wanted) else {
+            return Vec::new();
+        };
+        let bytes = (range.len() / layout.data()) as u64;
+        let is_long = bytes >= LONG_FETCH_BYTES && range.len() >= layout.stripe_size();
+        // A hard disk has read ahead in the block that it was asked for last.
+        if !is_long || !shared.options.hedge || span.storage_class == CLASS_HDD {
+            return Vec::new();
+        }
+        let map = shared.map_at_hand();
+        let good = blocks.iter().enumerate().filter(|(_, block)| standing(block.service) == Standing::Good);
+        let mut sources = Vec::from_iter(good.filter_map(|(index, block)| {
+            let peer = map.service(block.service)?;
+            let queued_bytes = peer.fetch_queue.lock().bytes();
+            let is_parity = index >= layout.data() && !layout.is_mirrored();
+            Some(Source { disk: block.service, host: &peer.address, queued_bytes, is_parity })
+        }));
+        if sources.iter().all(|source| source.host == sources[0].host) {
+            return Vec::new();
+        }
+        let first = shared.turn() % sources.len();
+        sources.rotate_left(first);
+        passed_over(sources, layout.data(), bytes)
+    }
+}
+
+/// Watches the fetches of one read.
+pub(super) struct Watch<'a> {
+    shared: &'a Arc<Shared>,
+    all: Vec<Arc<Fetching>>,
+    late: Vec<u32>,
+    /// The last late one, if it only takes up its link once other blocks are asked for.
+    behind: Option<Arc<Fetching>>,
+    paused: Vec<Arc<Fetching>>,
+}
+
+enum Verdict {
+    Stalled,
+    Behind,
+    LookAgainIn(Duration),
+}
+
+impl Watch<'_> {
+    pub fn new(shared: &Arc<Shared>) -> Watch<'_> {
+        Watch { shared, all: Vec::new(), late: Vec::new(), behind: None, paused: Vec::new() }
+    }
+
+    pub fn add(&mut self, fetch: Fetch) -> Arc<Fetching> {
+        if let Some(behind) = self.behind.take() {
+            behind.is_paused.send_replace(true);
+            self.paused.push(behind);
+        }
+        let fetching = Arc::new(Fetching::new(self.shared.map(), fetch));
+        self.all.push(Arc::clone(&fetching));
+        fetching
+    }
+
+    /// Waits until another fetch is late, and returns its id. Call it again whenever a fetch has ended.
+    pub async fn next_late(&mut self) -> u32 {
+        /// Most reads end before this, and are never judged.
+        const FIRST_LOOK: Duration = Duration::from_millis(2);
+        self.behind = None;
+        // The read goes on although all that it has relied on has ended or is late.
+        if self.all.iter().all(|it| it.has_ended() || self.late.contains(&it.fetch.id)) {
+            self.paused.drain(..).for_each(|paused| _ = paused.is_paused.send_replace(false));
+        }
+        let mut pause = FIRST_LOOK;
+        loop {
+            tokio::time::sleep(std::mem::replace(&mut pause, LOOK_EVERY)).await;
+            for fetching in self.all.iter().filter(|it| !it.has_ended()) {
+                let id = fetching.fetch.id;
+                if self.late.contains(&id) {
+                    continue;
+                }
+                match self.judge(fetching) {
+                    Verdict::LookAgainIn(time) => pause = pause.min(time),
+                    verdict => {
+                        self.behind = matches!(verdict, Verdict::Behind).then(|| Arc::clone(fetching));
+                        self.late.push(id);
+                        return id;
+                    }
+                }
+            }
+        }
+    }
+
+    fn judge(&self, fetching: &Fetching) -> Verdict {
+        let Fetch { id, service, length, .. } = fetching.fetch;
+        let others =
+            || self.all.iter().filter(|other| other.fetch.id != id && !self.late.contains(&other.fetch.id));
+        let own = fetching.transfer();
+        let mut compared = one_for_each_host(fetching, others());
+        let is_alone = compared.is_empty();
+        let mut latencies = self.shared.latencies.lock();
+        if is_alone {
+            compared.extend(latencies.others(length).map(|took| Transfer {
+                done: own.length,
+                host_bytes: 0,
+                took,
+                ..own
+            }));
+        }
+        // Its host delivers too little for this to waste much, so it needs no budget.
+        if own.is_far_behind(&compared) {
+            return Verdict::Behind;
+        }
+        let Some(wait) = fetching.wait() else {
+            let is_slow = latencies.is_slow(service, self.shared.elapsed());
+            return if is_slow { Verdict::Behind } else { Verdict::LookAgainIn(LOOK_EVERY) };
+        };
+        let most = self.shared.options.hedge_after_max;
+        let usual = latencies.hedge_after(service, length, most);
+        // While no other block has come either, the client's own link is the likely cause.
+        let quickest = others().filter(|other| other.has_ended()).map(|other| other.took()).min();
+        let patience =
+            quickest.map_or(if is_alone { usual } else { most }, |took| (2 * took).clamp(usual, most));
+        let stalled = wait.stalled_for();
+        if stalled < patience {
+            return Verdict::LookAgainIn(patience.saturating_sub(stalled));
+        }
+        if stalled >= most || latencies.pay() {
+            Verdict::Stalled
+        } else {
+            Verdict::LookAgainIn(most.saturating_sub(stalled))
+        }
+    }
+}
+
+/// A client's own host may have half of the blocks, and says nothing of the network. So each other host counts once.
+fn one_for_each_host<'a>(own: &Fetching, others: impl Iterator<Item = &'a Arc<Fetching>>) -> Vec<Transfer> {
+    let host = |fetching: &Fetching| fetching.peer().map(|peer| Arc::clone(&peer.address));
+    let mut hosts = BTreeMap::from_iter(others.map(|other| (host(other), other.transfer())));
+    if hosts.len() > 1 {
+        hosts.remove(&host(own));
+    }
+    hosts.into_values().collect()
+}
