@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use eggs_client::internal::Internal;
 use eggs_client::{ClientError, Headroom};
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
 
@@ -148,7 +149,10 @@ impl Mount {
                     let kept = mount.kept().awaited(file.reader.inode()).await;
                     let read = match kept.and_then(|kept| kept.part(offset, length.into())) {
                         Some(part) => Ok(vec![part]),
-                        None => file.read(&mount.files.budget, offset, length as usize).await,
+                        None => {
+                            let wide_bytes = Internal(&mount.cluster.client).wide_ahead_bytes();
+                            file.read(&mount.files.budget, wide_bytes, offset, length as usize).await
+                        }
                     };
                     match read {
                         Ok(chunks) => return mount.respond_with_chunks(id, &chunks),

@@ -1,0 +1,231 @@
+//! What was fetched of one version of a file before it was asked for. All its handles share that ([`eggs_mount_core::ahead`]).
+//!
+//! All files together have one budget. When it is used up, reads fetch what they need themselves: none waits for memory that another
+//! one has (MT-12).
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use eggs_client::{ClientError, FileReader, Result};
+use eggs_mount_core::ahead::{PIECE_MAX, PIECE_MIN, Sequences, piece_bytes};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+use metrics::counter;
+use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument as _;
+
+/// The pieces of all files together. On a wide cluster, it is what one reader needs there.
+const BUDGET_BYTES_MIN: u64 = 256 << 20;
+/// What was fetched for a program that has stopped reading is dropped after this time.
+const UNREAD_FOR: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    bytes: Arc<AtomicU64>,
+    /// The versions that have pieces.
+    versions: Arc<AtomicU64>,
+}
+
+impl Budget {
+    pub fn is_unused(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) == 0
+    }
+}
+
+/// A part of a count, until it is dropped.
+#[derive(Debug)]
+struct Part(Arc<AtomicU64>, u64);
+
+impl Part {
+    fn take(count: &Arc<AtomicU64>, amount: u64, limit: u64) -> Option<Part> {
+        let add = |used: u64| Some(used + amount).filter(|&sum| sum <= limit);
+        count
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .ok()
+            .map(|_| Part(Arc::clone(count), amount))
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Pieces {
+    sequences: Sequences,
+    /// By their offsets. They do not overlap.
+    fetched: BTreeMap<u64, Piece>,
+    /// Of [`Budget::versions`].
+    counted: Option<Part>,
+    began: Option<Instant>,
+    /// When a read has last begun, or was seen to wait.
+    used_at: Option<Instant>,
+}
+
+/// A piece that is there or on its way. It is given up when nobody has it any more.
+#[derive(Debug, Clone)]
+pub(super) struct Piece {
+    range: Range<u64>,
+    fetched: Shared<BoxFuture<'static, Result<Arc<Budgeted>>>>,
+    task: AbortHandle,
+}
+
+impl Piece {
+    fn meets(&self, range: &Range<u64>) -> bool {
+        self.range.end > range.start && self.range.start < range.end
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.fetched.strong_count() > Some(1)
+    }
+}
+
+impl Pieces {
+    /// Fetches what will be asked for soon, and returns the pieces that the range is in, if all are there or on their way.
+    pub fn read(
+        &mut self,
+        reader: &FileReader,
+        range: Range<u64>,
+        budget: &Budget,
+        wide_bytes: u64,
+    ) -> Option<Vec<Piece>> {
+        self.used_at = Some(Instant::now());
+        let now = self.began.get_or_insert_with(Instant::now).elapsed();
+        let limit = wide_bytes.max(BUDGET_BYTES_MIN);
+        let versions = budget.versions.load(Ordering::Relaxed) + u64::from(self.counted.is_none());
+        // The rest is for the pieces that are being read, and those just behind them.
+        let ahead = self.sequences.read(range.clone(), reader.size(), limit / versions * 7 / 8, now);
+        self.sequences.forget_left(now, |wanted| {
+            self.fetched.values().any(|piece| piece.meets(wanted) && piece.is_awaited())
+        });
+        self.drop_unwanted();
+        if let Some(ahead) = ahead {
+            self.fetch_ahead(reader, &range, ahead.end, |bytes| Part::take(&budget.bytes, bytes, limit));
+        }
+        let counted = self.counted.take().or_else(|| Part::take(&budget.versions, 1, u64::MAX));
+        self.counted = counted.filter(|_| !self.fetched.is_empty());
+        let pieces = self.covering(range)?;
+        if pieces.iter().any(|piece| !piece.task.is_finished()) {
+            self.sequences.widen(wide_bytes);
+        }
+        Some(pieces)
+    }
+
+    /// A sequence whose share has shrunk will still get to its pieces, so unread ones that follow a kept one stay too.
+    fn drop_unwanted(&mut self) {
+        let mut kept_until = None;
+        self.fetched.retain(|_, piece| {
+            let is_next = kept_until == Some(piece.range.start) && piece.fetched.peek().is_none();
+            let is_wanted = is_next || self.sequences.wanted().any(|wanted| piece.meets(wanted));
+            kept_until = is_wanted.then_some(piece.range.end);
+            is_wanted
+        });
+    }
+
+    fn fetch_ahead(
+        &mut self,
+        reader: &FileReader,
+        read: &Range<u64>,
+        until: u64,
+        take: impl Fn(u64) -> Option<Part>,
+    ) {
+        let size = reader.size();
+        let end = until.next_multiple_of(PIECE_MIN).min(size);
+        // What lies behind the read is kept for late requests, but not fetched for them.
+        let mut at = read.start;
+        while at < end {
+            if let Some(piece) = self.at(at) {
+                at = piece.range.end;
+                continue;
+            }
+            let next = self.fetched.range(at..).next().map_or(size, |(&start, _)| start);
+            let aligned = at - at % PIECE_MIN;
+            // The rest of a file needs no short pieces to get going.
+            let length = if end == size && size <= PIECE_MAX {
+                size
+            } else {
+                piece_bytes(aligned, until.saturating_sub(read.end))
+            };
+            let wanted = at..next.min(aligned + length);
+            if wanted.end > end {
+                break;
+            }
+            let Some(part) = take((wanted.end - at).next_multiple_of(PIECE_MIN)) else {
+                counter!("eggs_mount_read_ahead_denied_total").increment(1);
+                break;
+            };
+            self.fetched.insert(at, fetch(reader.clone(), wanted, part));
+        }
+    }
+
+    /// Whether its programs have stopped reading. On a full link, one read can wait for longer than that takes.
+    pub fn is_unread(&mut self, now: Instant) -> bool {
+        if self.fetched.values().any(Piece::is_awaited) {
+            self.used_at = Some(now);
+        }
+        self.used_at.is_some_and(|at| now.saturating_duration_since(at) > UNREAD_FOR)
+    }
+
+    fn at(&self, offset: u64) -> Option<&Piece> {
+        let (_, piece) = self.fetched.range(..=offset).next_back()?;
+        piece.range.contains(&offset).then_some(piece)
+    }
+
+    fn covering(&self, mut range: Range<u64>) -> Option<Vec<Piece>> {
+        let mut found = Vec::new();
+        while !range.is_empty() {
+            let piece = self.at(range.start)?;
+            range.start = piece.range.end;
+            found.push(piece.clone());
+        }
+        Some(found)
+    }
+}
+
+fn fetch(reader: FileReader, range: Range<u64>, part: Part) -> Piece {
+    let (offset, length) = (range.start, range.end - range.start);
+    let fetching = async move {
+        let read = reader.read_chunks(offset, length as usize).await;
+        read.inspect(|_| counter!("eggs_mount_read_ahead_bytes_total").increment(length))
+    };
+    let fetching = AbortOnDropHandle::new(tokio::spawn(fetching.in_current_span()));
+    let task = fetching.abort_handle();
+    let fetched = async move {
+        let ended = |error| ClientError::Local { what: "reading ahead".to_owned(), error: Arc::new(error) };
+        let read = fetching.await.map_err(|error| ended(std::io::Error::other(error)))?;
+        // The budget has room again when the piece is dropped, not when it is there.
+        read.map(|chunks| Arc::new(Budgeted { chunks, _part: part }))
+    };
+    Piece { range, fetched: fetched.boxed().shared(), task }
+}
+
+/// Bytes with their part of the budget.
+#[derive(Debug)]
+struct Budgeted {
+    chunks: Vec<Bytes>,
+    _part: Part,
+}
+
+/// The bytes of a range that lies in these pieces.
+pub(super) async fn chunks_of(pieces: Vec<Piece>, range: Range<u64>) -> Result<Vec<Bytes>> {
+    let mut chunks = Vec::new();
+    for piece in pieces {
+        let (fetched, mut start) = (piece.fetched.await?, piece.range.start);
+        for chunk in &fetched.chunks {
+            let within = |at: u64| at.saturating_sub(start).min(chunk.len() as u64) as usize;
+            let wanted = within(range.start)..within(range.end);
+            if !wanted.is_empty() {
+                chunks.push(chunk.slice(wanted));
+            }
+            start += chunk.len() as u64;
+        }
+    }
+    Ok(chunks)
+}
