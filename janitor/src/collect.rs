@@ -175,7 +175,7 @@ fn keep_share(reply: &mut pb::ListDueReply, share: Share) {
 /// waited. The question wakes no sleeping group.
 async fn due(context: &Context, share: Share) -> (Vec<pb::ListDueReply>, bool) {
     let op = first_due(context, share);
-    let hosts = if share == Share::NONE { Vec::new() } else { context.upkeep.shard_hosts() };
+    let hosts = context.upkeep.hosts_of(|shard| share.owns(shard));
     let asked = stream::iter(hosts).map(|host| async move {
         let reply = context.upkeep.due_directories(host, op).await;
         reply

@@ -7,6 +7,7 @@
 
 pub(crate) mod scan;
 pub(crate) mod span;
+mod yielding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -136,7 +137,10 @@ pub(crate) async fn run(context: &Arc<Context>) {
         no_room.look(&disks);
         let round = Round::new(context, share, disks, tallies, fresh, no_room);
         let before = finished(&context.map.get());
-        let (nothing_on, found) = round.go(&services).await;
+        let (nothing_on, found) = tokio::select! {
+            ended = round.go(&services) => ended,
+            never = round.yielding.watch(context) => match never {},
+        };
         empty.retain(|id, _| !services.contains(id));
         empty.extend(nothing_on.into_iter().map(|id| (id, Instant::now())));
         if let Err(error) = &found {
@@ -196,6 +200,7 @@ struct Round {
     reports: Mutex<BTreeMap<SpanKey, Vec<pb::BadBlock>>>,
     forget: Mutex<Vec<pb::BadBlock>>,
     claims: RecentClaims,
+    yielding: yielding::Yielding,
     progress: Mutex<Progress>,
 }
 
@@ -237,6 +242,7 @@ impl Round {
             reports: Mutex::default(),
             forget: Mutex::default(),
             claims: RecentClaims::default(),
+            yielding: Default::default(),
             progress: Mutex::new(Progress { tallies, ..Progress::default() }),
         })
     }
@@ -401,8 +407,25 @@ impl Round {
         }
     }
 
+    /// Ends when a worker must not wait for its turn: the next span has no block to spare, or the round is over.
+    async fn until_pressing(&self) {
+        loop {
+            let found_all = self.found_all.load(Ordering::Acquire);
+            if self.queue.lock().first().map_or(found_all, |first| first.redundancy <= 0) {
+                return;
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
     async fn work(&self) {
-        while let Some(key) = self.next().await {
+        loop {
+            let _turn = tokio::select! {
+                biased;
+                () = self.until_pressing() => None,
+                turn = self.yielding.turn() => turn,
+            };
+            let Some(key) = self.next().await else { return };
             let bad = Arc::clone(&self.bad.lock());
             let fixed = span::fix(&self.context, key, &bad, &self.claims).await;
             let has_failed = fixed.as_ref().is_err_and(|error| error.refusal() != Some(Refusal::NoSpace));

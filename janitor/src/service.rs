@@ -101,6 +101,7 @@ impl Service {
             };
             let map = registry.watch(false, stop.clone());
             let context = Arc::new(Context::new(client, registry, map, settings, boot));
+            context.upkeep.work_in_background();
             let beat = context.registry.heartbeat_with_answers(
                 || async { context.heartbeat(&host, &advertised) },
                 || tracing::info!("registered"),

@@ -50,6 +50,8 @@
 //!   no file that a client has reported as open.
 //! - **JA-17** A fitted span is coded again only so that it survives more, or as much in a wider stripe, or because a repair finds no
 //!   drive for a block. Only then may it survive less than it was written for, and only if the cluster has fewer drives for good.
+//! - **JA-18** While users are busy, a janitor repairs one span at a time, for about half of the time. A span without a block to spare
+//!   never waits for that.
 //!
 //! Spans move to buckets, and trees are exported there:
 //!

@@ -66,6 +66,15 @@ pub fn rest_after(busy: Duration, percent: u32) -> Duration {
     busy.saturating_mul(100 - percent) / percent
 }
 
+/// Whether repair should yield, by what a host was asked for in some time (JA-18). Users who ask for far less than repair gets, or for
+/// next to nothing, are not held up by it.
+pub fn are_users_busy(users_bytes: u64, upkeep_bytes: u64, time: Duration) -> bool {
+    const BYTES_PER_SECOND_MIN: f64 = 500_000.0;
+    const UPKEEP_FACTOR: u64 = 10;
+    users_bytes as f64 >= BYTES_PER_SECOND_MIN * time.as_secs_f64()
+        && users_bytes >= upkeep_bytes / UPKEEP_FACTOR
+}
+
 /// How long the rest takes at this rate; None: it does not get on.
 pub fn time_left(bytes_left: u64, bytes_per_second: u64) -> Option<Duration> {
     (bytes_per_second > 0).then(|| Duration::from_secs(bytes_left.div_ceil(bytes_per_second)))
@@ -77,19 +86,31 @@ pub struct Rate {
     amount: f64,
     seconds: f64,
     at: Time,
+    /// Of a steady one.
+    began: Option<Time>,
 }
 
 const HALF_LIFE: f64 = 5.0;
+const STEADY_HALF_LIFE_MIN: f64 = 30.0;
+const STEADY_HALF_LIFE_MAX: f64 = 600.0;
 
 impl Rate {
     /// Since `now`.
     pub fn new(now: Time) -> Rate {
-        Rate { amount: 0.0, seconds: 0.0, at: now }
+        Rate { amount: 0.0, seconds: 0.0, at: now, began: None }
+    }
+
+    /// For a forecast of hours: it looks back over a quarter of its time, up to ten minutes.
+    pub fn steady(now: Time) -> Rate {
+        Rate { began: Some(now), ..Rate::new(now) }
     }
 
     pub fn add(&mut self, amount: u64, now: Time) {
         let passed = now.since(self.at).as_secs_f64();
-        let keep = 0.5f64.powf(passed / HALF_LIFE);
+        let half_life = self.began.map_or(HALF_LIFE, |began| {
+            (now.since(began).as_secs_f64() / 4.0).clamp(STEADY_HALF_LIFE_MIN, STEADY_HALF_LIFE_MAX)
+        });
+        let keep = 0.5f64.powf(passed / half_life);
         self.amount = self.amount * keep + amount as f64;
         self.seconds = self.seconds * keep + passed;
         self.at = self.at.max(now);

@@ -9,6 +9,7 @@ use eggs_janitor_core::share::Search;
 use eggs_janitor_core::{Disk, Disks, Presence, SpanKey};
 use eggs_proto::limits::EDEN_DEADLINE;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, Time, pb};
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 
 use crate::context::{Context, PAGE};
@@ -16,6 +17,8 @@ use crate::repair::span::Bad;
 
 /// How many files are asked for their spans at the same time.
 pub(crate) const FILES_IN_FLIGHT: usize = 16;
+/// Shards that are asked for their first page at the same time. While repair fills the links, each answer takes long.
+const SHARDS_IN_FLIGHT: usize = 32;
 /// A span that has been in progress for this long is moved off a disk. Most are complete before that and need no
 /// attention.
 const IN_PROGRESS: Duration = Duration::from_secs(10);
@@ -68,18 +71,24 @@ pub(crate) async fn on_disk(
     mut found: impl FnMut(SpanKey, &Span),
 ) -> u64 {
     let mut waiting = 0;
-    for shard in ShardId::all() {
-        let of_shard = match unanswered.is_silent(shard) {
-            true => None,
-            false => {
-                let told = on_disk_of_shard(context, shard, service, search, &mut found).await;
-                unanswered.note(shard, told)
-            }
-        };
-        if of_shard != Some(0) {
+    for shards in Vec::from_iter(ShardId::all()).chunks(SHARDS_IN_FLIGHT) {
+        if shards.iter().any(|&shard| unanswered.is_silent(shard)) {
             search.doubt();
         }
-        waiting += of_shard.unwrap_or(0);
+        let asked =
+            shards.iter().copied().filter(|&shard| search.lists(shard) && !unanswered.is_silent(shard));
+        let first_page = |shard| async move {
+            (shard, context.upkeep.files_of_service(shard, service.0, InodeId::NULL, PAGE).await)
+        };
+        for (shard, page) in join_all(Vec::from_iter(asked.map(first_page))).await {
+            let told =
+                async { on_disk_of_shard(context, shard, service, page?, search, &mut found).await }.await;
+            let of_shard = unanswered.note(shard, told);
+            if of_shard != Some(0) {
+                search.doubt();
+            }
+            waiting += of_shard.unwrap_or(0);
+        }
     }
     waiting
 }
@@ -88,14 +97,15 @@ async fn on_disk_of_shard(
     context: &Context,
     shard: ShardId,
     service: BlockServiceId,
+    mut page: pb::ListServiceFilesReply,
     search: &mut Search,
     found: &mut impl FnMut(SpanKey, &Span),
 ) -> Result<u64, ClientError> {
-    let (mut after, mut waiting) = (InodeId::NULL, 0);
-    while search.lists(shard) {
-        let page = context.upkeep.files_of_service(shard, service.0, after, PAGE).await?;
-        let Some(last) = page.files.last() else { break };
-        after = InodeId(last.file);
+    let mut waiting = 0;
+    // Between two pages, a span can join a file of an earlier one (SH-34). So a disk that seems empty is listed twice.
+    let mut is_repeated = page.more;
+    loop {
+        let next = page.files.last().filter(|_| page.more).map(|last| InodeId(last.file));
         if page.files.iter().any(|file| file.expired && !file.published) && awaits_erasure(context, service) {
             search.doubt();
             context.made_garbage();
@@ -116,9 +126,12 @@ async fn on_disk_of_shard(
         while let Some((file, spans)) = spans.next().await {
             present(spans)?.iter().for_each(|span| offer(&file, span));
         }
-        if !page.more {
-            break;
-        }
+        let after = match next {
+            Some(after) if search.lists(shard) => after,
+            None if search.is_empty() && waiting == 0 && std::mem::take(&mut is_repeated) => InodeId::NULL,
+            _ => break,
+        };
+        page = context.upkeep.files_of_service(shard, service.0, after, PAGE).await?;
     }
     Ok(waiting)
 }
@@ -147,7 +160,11 @@ async fn is_waited_for(
     let unchanged = context.now().since(changed_at);
     let mut spans = present(context.upkeep.spans_in_writing(id).await)?;
     // Copies of blocks have no spans of their own: soon they belong to a span, or they are garbage.
-    let Some(last) = spans.pop() else { return Ok(unchanged < WRITTEN_WITHIN) };
+    let Some(last) = spans.pop() else {
+        // If it is gone, its span may have joined a file that was listed before (SH-34).
+        let now = context.upkeep.files_of_service(id.shard(), service.0, InodeId(id.0 - 1), 1).await?;
+        return Ok(unchanged < WRITTEN_WITHIN || now.files.first().is_none_or(|first| first.file != id.0));
+    };
     spans.iter().for_each(&mut found);
     if !has_block_on(&last, service) {
         return Ok(false);

@@ -1,0 +1,85 @@
+//! Repair yields to users, unless a span has no block to spare (JA-18).
+//!
+//! Blocks are spread evenly, so any host shows whether users are busy. While they are, a janitor repairs one span at a time, and rests
+//! for as long after each.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use eggs_janitor_core::Presence;
+use eggs_janitor_core::throttle::are_users_busy;
+use tokio::sync::{Mutex, watch};
+use tokio::time::sleep;
+
+use crate::context::Context;
+
+/// A host's load is measured over this time.
+const SAMPLE: Duration = Duration::from_secs(1);
+/// Users count as busy for this many samples after one that has shown them, since a host may get nothing of one reader for a moment.
+const SAMPLES_KEPT: u32 = 4;
+/// A span that has taken longer has mostly waited for something.
+const REST_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Yielding {
+    are_users_busy: watch::Sender<bool>,
+    /// Has the end of the rest.
+    turn: Mutex<Option<Instant>>,
+}
+
+impl Yielding {
+    /// Asks one host after another, until it is dropped.
+    pub async fn watch(&self, context: &Context) -> Infallible {
+        let mut busy_for = 0_u32;
+        loop {
+            let (is_busy, ()) = tokio::join!(sample(context), sleep(SAMPLE));
+            busy_for = if is_busy == Some(true) { SAMPLES_KEPT } else { busy_for.saturating_sub(1) };
+            self.are_users_busy.send_replace(busy_for > 0);
+        }
+    }
+
+    /// Waits until a repair that is not urgent may begin. It keeps the result until it ends.
+    pub async fn turn(&self) -> Option<Turn<'_>> {
+        let mut are_busy = self.are_users_busy.subscribe();
+        let rested = async {
+            let rests_until = self.turn.lock().await;
+            sleep(rests_until.map_or(Duration::ZERO, |until| until - Instant::now())).await;
+            Turn { rests_until, began: Instant::now() }
+        };
+        tokio::select! {
+            biased;
+            () = async { drop(are_busy.wait_for(|are_busy| !are_busy).await) } => None,
+            turn = rested => Some(turn),
+        }
+    }
+}
+
+pub(super) struct Turn<'a> {
+    rests_until: tokio::sync::MutexGuard<'a, Option<Instant>>,
+    began: Instant,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        *self.rests_until = Some(Instant::now() + self.began.elapsed().min(REST_MAX));
+    }
+}
+
+/// Whether users are busy on some host.
+async fn sample(context: &Context) -> Option<bool> {
+    let disks = context.disks();
+    let here = Vec::from_iter(
+        disks
+            .iter()
+            .map(|(id, _)| id)
+            .filter(|&id| disks.presence(id) == Presence::Here && !disks.is_bucket(id)),
+    );
+    let disk = here[getrandom::u64().ok()?.checked_rem(here.len() as u64)? as usize];
+    let before = context.upkeep.load_of(disk).await?;
+    let began = Instant::now();
+    sleep(SAMPLE).await;
+    let after = context.upkeep.load_of(disk).await?;
+    let users_bytes = after.users_bytes.checked_sub(before.users_bytes)?;
+    let upkeep_bytes = after.upkeep_bytes.checked_sub(before.upkeep_bytes)?;
+    Some(are_users_busy(users_bytes, upkeep_bytes, began.elapsed()))
+}
