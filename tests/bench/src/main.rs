@@ -7,7 +7,7 @@
 //!
 //! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (what is measured),
 //! `measure` (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted` (what the cluster did for them),
-//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time`, `growth`, `mount`, `jobs`, `tiers` and `s3`.
+//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `links`, `seeks`, `time`, `growth`, `mount`, `jobs`, `tiers` and `s3`.
 
 mod bounds;
 mod builds;
@@ -18,6 +18,7 @@ mod data;
 mod growth;
 mod hosts;
 mod jobs;
+mod links;
 mod load;
 mod measure;
 mod meta;
@@ -27,6 +28,7 @@ mod replicated;
 mod report;
 mod restore;
 mod s3;
+mod seeks;
 mod start;
 mod tiers;
 mod time;
@@ -74,10 +76,10 @@ struct Bench {
     /// Measure the programs in DIR; if repeated, these builds take turns (not for mount, jobs, tiers and s3)
     ///
     /// Each build is compared with the first one, and what it cannot do is left out. The clusters of all builds run at the same time
-    /// and are loaded in turn. Only in replicated, time and growth, each build measures the whole suite on new clusters, once in every run.
+    /// and are loaded in turn. Only in replicated, links, seeks, time and growth, each build measures the whole suite on new clusters, once in every run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
-    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data, time, growth, jobs, tiers and s3); repeatable
+    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data, links, time, growth, jobs, tiers and s3); repeatable
     #[arg(long, value_name = "NAME")]
     row: Vec<String>,
     /// The program that is the cluster [default: the eggsctl beside this program]
@@ -89,6 +91,8 @@ struct Bench {
     jobs: jobs::JobOptions,
     #[command(flatten)]
     growth: growth::GrowthOptions,
+    #[command(flatten)]
+    links: links::LinkOptions,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -105,6 +109,10 @@ enum Suite {
     Replicated,
     /// Three hosts with daemons and networks of their own, and a delay between them (needs root)
     Hosts,
+    /// Many hosts with slow links: how much of them readers, writers and repair use, beside MinIO (needs root; minio and curl are taken from PATH)
+    Links,
+    /// The requests that reach six hard disks (needs root)
+    Seeks,
     /// The past: reading it, bringing it back, snapshots, collection
     Time,
     /// Millions of small files: their costs, the waits of a neighbour, starts, one large directory, collection
@@ -137,6 +145,8 @@ impl Suite {
             Suite::Data => data::run(setup, report).await,
             Suite::Replicated => replicated::run(setup, report).await,
             Suite::Hosts => hosts::run(setup, report).await,
+            Suite::Links => links::run(setup, report),
+            Suite::Seeks => seeks::run(setup, report),
             Suite::Time => time::run(setup, report).await,
             Suite::Growth => growth::run(setup, report).await,
             Suite::Mount => mount::run(setup, report).await,
@@ -166,6 +176,7 @@ struct Setup {
     sizes: tiers::Sizes,
     jobs: jobs::JobOptions,
     growth: growth::GrowthOptions,
+    links: links::LinkOptions,
 }
 
 impl Setup {
@@ -221,6 +232,8 @@ impl Bench {
             Suite::Start
                 | Suite::Replicated
                 | Suite::Hosts
+                | Suite::Links
+                | Suite::Seeks
                 | Suite::Growth
                 | Suite::Time
                 | Suite::Jobs
@@ -243,6 +256,7 @@ impl Bench {
                 | Suite::Meta
                 | Suite::Crossdir
                 | Suite::Data
+                | Suite::Links
                 | Suite::Growth
                 | Suite::Time
                 | Suite::Jobs
@@ -250,7 +264,9 @@ impl Bench {
                 | Suite::S3
         );
         if !has_choice && !self.row.is_empty() {
-            bail!("--row is for the suites start, meta, crossdir, data, time, growth, jobs, tiers and s3");
+            bail!(
+                "--row is for the suites start, meta, crossdir, data, links, time, growth, jobs, tiers and s3"
+            );
         }
         if !(self.seconds.is_finite() && self.seconds > 0.0 && self.seconds <= 3600.0) {
             bail!("--seconds: more than 0, at most 3600");
@@ -307,6 +323,7 @@ impl Bench {
             sizes: self.sizes,
             jobs: self.jobs.clone(),
             growth: self.growth.clone(),
+            links: self.links.clone(),
         };
         setup.turn.pass().await;
         self.suite.measure(&Arc::new(setup), &mut report).await?;

@@ -141,6 +141,42 @@ impl Network {
         inside(&self.client(), run)
     }
 
+    /// Runs it where the bridge is.
+    ///
+    /// # Panics
+    /// When it does.
+    pub fn on_hub<T: Send>(&self, run: impl FnOnce() -> T + Send) -> T {
+        inside(&self.hub(), run)
+    }
+
+    pub fn hosts(&self) -> usize {
+        self.hosts
+    }
+
+    /// Gives a host's link this many Mbit/s in each direction, and a queue of 30 ms. `device` is the one through which it sends.
+    ///
+    /// # Panics
+    /// When it cannot.
+    pub fn limit(&self, host: usize, device: &str, mbit: f64) {
+        for (name, device) in [(self.host(host), device), (self.hub(), &port(host))] {
+            let words = format!(
+                "-n {name} qdisc replace dev {device} root tbf rate {mbit}mbit burst 70kb latency 30ms"
+            );
+            tc(&Vec::from_iter(words.split(' '))).expect("a limit");
+        }
+    }
+
+    /// The bytes that a host has received. `None` stands for the clients.
+    ///
+    /// # Panics
+    /// When the kernel does not say.
+    pub fn received(&self, host: Option<usize>) -> u64 {
+        let name = host.map_or_else(|| self.client(), |host| self.host(host));
+        let table = inside(&name, || std::fs::read_to_string("/proc/thread-self/net/dev")).expect("counts");
+        let count = table.split("eth0:").nth(1).and_then(|counts| counts.split_whitespace().next());
+        count.and_then(|count| count.parse().ok()).expect("a count")
+    }
+
     /// A runtime whose threads are where the clients are.
     ///
     /// # Panics

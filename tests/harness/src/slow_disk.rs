@@ -54,6 +54,19 @@ impl SlowDisk {
         disk
     }
 
+    /// The reads, writes and flushes that have reached its device.
+    ///
+    /// # Panics
+    /// When it is not mounted any more.
+    pub fn requests(&self) -> [u64; 3] {
+        let device = std::fs::metadata(&self.at).expect("its root").dev();
+        let path = format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
+        let text = std::fs::read_to_string(path).expect("its counts");
+        let counts: Vec<u64> = text.split_whitespace().map(|count| count.parse().expect("a count")).collect();
+        // The kernel counts a flush as a write, too.
+        [counts[0], counts[4].saturating_sub(counts[15]), counts[15]]
+    }
+
     /// The bytes that are free.
     ///
     /// # Panics

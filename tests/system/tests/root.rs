@@ -12,6 +12,7 @@ mod full_disk;
 mod heavy_crash;
 mod idle_drives;
 mod limits;
+mod links;
 mod manual;
 mod monitoring;
 mod mount;

@@ -28,7 +28,7 @@ use super::load::{Load, Worker, Workspace};
 use super::measure::median;
 use super::replicated::one_tree;
 use super::report::{Report, Sample};
-pub use slow::SlowCable;
+pub use slow::{DEVICE, SlowCable};
 
 pub const HOSTS: usize = 3;
 /// One way, and as the names of rows have it.

@@ -30,12 +30,10 @@ use eggs_tests::{Network, TOO_LONG, run};
 use rustix::process::setpriority_process;
 use rustix::thread::set_current_timer_slack;
 
-use super::HOSTS;
-
 /// Packets that wait in a device while the thread is busy. More are lost.
 const QUEUE: usize = 4096;
 /// What the device is called in every namespace.
-const DEVICE: &str = "slow";
+pub const DEVICE: &str = "slow";
 /// Where `struct ifreq` has the flags: after the name.
 const IFREQ_FLAGS: usize = 16;
 /// `struct virtio_net_hdr`, which is before each packet. It says how a large segment is to be cut. The receiving device needs the same.
@@ -99,17 +97,36 @@ fn divert(own: Ipv4Addr, all: &[Ipv4Addr]) -> Result<File> {
 impl SlowCable {
     /// Delays every packet between the hosts and the clients of a network.
     pub fn connect(network: &Network, delay: Duration) -> Result<SlowCable> {
-        let mut addresses: Vec<Ipv4Addr> = (0..HOSTS).map(|host| network.address(host)).collect();
+        SlowCable::lay(network, delay, None)
+    }
+
+    /// The same, but packets reach their receivers through the bridge, where [`Network::limit`] applies.
+    pub fn through_bridge(network: &Network, delay: Duration) -> Result<SlowCable> {
+        let router = network.on_hub(|| {
+            std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
+            run(
+                Command::new("ip").args(["address", "add", "10.77.0.254/24", "dev", "bridge"]),
+                b"",
+                TOO_LONG,
+            )
+            .ok();
+            divert(Ipv4Addr::UNSPECIFIED, &[])
+        })?;
+        SlowCable::lay(network, delay, Some(router))
+    }
+
+    fn lay(network: &Network, delay: Duration, router: Option<File>) -> Result<SlowCable> {
+        let mut addresses: Vec<Ipv4Addr> = (0..network.hosts()).map(|host| network.address(host)).collect();
         addresses.push(network.client_address());
         let mut devices = Vec::new();
-        for host in 0..HOSTS {
+        for host in 0..network.hosts() {
             devices.push(network.on_host(host, || divert(network.address(host), &addresses))?);
         }
         devices.push(network.on_client(|| divert(network.client_address(), &addresses))?);
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
-            if let Err(error) = carry(&devices, &addresses, delay, &stopped) {
+            if let Err(error) = carry(&devices, router.as_ref(), &addresses, delay, &stopped) {
                 eprintln!("packets no longer pass between the hosts: {error}");
             }
         });
@@ -126,7 +143,13 @@ impl Drop for SlowCable {
     }
 }
 
-fn carry(devices: &[File], addresses: &[Ipv4Addr], delay: Duration, stop: &AtomicBool) -> io::Result<()> {
+fn carry(
+    devices: &[File],
+    router: Option<&File>,
+    addresses: &[Ipv4Addr],
+    delay: Duration,
+    stop: &AtomicBool,
+) -> io::Result<()> {
     setpriority_process(None, PRIORITY)?;
     // By default the kernel lets a thread sleep 50 µs longer than it asked for.
     set_current_timer_slack(NonZeroU64::new(1))?;
@@ -149,7 +172,7 @@ fn carry(devices: &[File], addresses: &[Ipv4Addr], delay: Duration, stop: &Atomi
         let now = Instant::now();
         let due = held.partition_point(|packet| packet.due <= now);
         for packet in held.drain(..due) {
-            (&devices[packet.to]).write_all(&packet.bytes)?;
+            router.unwrap_or(&devices[packet.to]).write_all(&packet.bytes)?;
         }
     }
     Ok(())

@@ -1,0 +1,88 @@
+//! Four hosts whose links are the limit (ADR 0087).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_client::{Client, CreateOptions};
+use eggs_proto::{InodeId, pb};
+use eggs_tests::{Hosts, HostsConfig, Network, bytes, runtime, scratch, until_upgraded};
+use rustix::process::Signal;
+
+const HOSTS: usize = 4;
+const MBIT: f64 = 8.0;
+const LAST: usize = HOSTS - 1;
+
+#[test]
+fn full_links_carry_each_byte_once_and_a_slow_host_is_left_out() {
+    let folder = scratch();
+    let network = Arc::new(Network::new(HOSTS));
+    let config = HostsConfig { network: Some(Arc::clone(&network)), replicas: 3, ..HostsConfig::new(HOSTS) };
+    let mut hosts = Hosts::start(folder.path(), config);
+    network.on_client(|| {
+        hosts.ctl().ok("mkdir /short");
+        hosts.ctl().ok("policy set /short span=1M:4+2");
+        runtime().block_on(async {
+            let client = hosts.client().await;
+            until_upgraded(&client).await;
+            let contents = bytes(12 << 20, 1);
+            write_many_spans(&client, &contents).await;
+            client.make("/file").file(contents.clone()).await.unwrap();
+            (0..HOSTS).for_each(|host| network.limit(host, "eth0", MBIT));
+
+            // Each block takes seconds.
+            let before = network.received(None);
+            assert!(read(&client, "/file").await == contents);
+            let fetched = (network.received(None) - before) as f64 / contents.len() as f64;
+            assert!(fetched < 1.25, "{fetched} bytes for each");
+
+            // Its host stays reachable, and nothing ends the wait for it but a hedge.
+            let hung = host_of_block(&client, &hosts, client.stat("/file").await.unwrap().inode).await[0];
+            let hedges = client.metrics().hedges;
+            hosts.process(hung, "blockd").hold();
+            assert!(read(&client, "/file").await == contents);
+            assert!(client.metrics().hedges > hedges);
+            hosts.process(hung, "blockd").signal(Signal::CONT);
+        });
+        (0..HOSTS).for_each(|host| network.limit(host, "eth0", 10.0 * MBIT));
+        hosts.wait_until_whole();
+        runtime().block_on(async {
+            let client = hosts.client().await;
+            network.limit(LAST, "eth0", MBIT / 8.0);
+            let contents = bytes(16 << 20, 2);
+            let file = client.make("/other").file(contents.clone()).await.unwrap().inode;
+            network.limit(LAST, "eth0", 10.0 * MBIT);
+            let mut places = host_of_block(&client, &hosts, file).await;
+            places.sort_unstable();
+            assert_eq!(places, [0, 0, 1, 1, 2, 2]);
+            assert!(read(&client, "/other").await == contents);
+        });
+        hosts.ctl().assert_clean();
+    });
+}
+
+/// Spans join their file during a pause, around one of zeros, and at its end.
+async fn write_many_spans(client: &Client, contents: &[u8]) {
+    let contents = [&contents[..6 << 20], &vec![0; 1 << 20], &contents[..3_500_000]].concat();
+    let mut writer = client.create("/short/file", &CreateOptions::default()).await.unwrap();
+    for part in contents.chunks(4_500_000) {
+        writer.write(part).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+    }
+    let file = writer.finish().await.unwrap().inode;
+    assert_eq!(client.spans(file).await.unwrap().len(), 11);
+    assert!(read(client, "/short/file").await == contents);
+}
+
+async fn read(client: &Client, path: &str) -> Vec<u8> {
+    client.open(path).await.unwrap().read_all(u64::MAX).await.unwrap().to_vec()
+}
+
+/// For each block of a file's first span.
+async fn host_of_block(client: &Client, hosts: &Hosts, file: InodeId) -> Vec<usize> {
+    let disks = client.cluster_map().await.unwrap().block_services;
+    let host = |block: &pb::Block| {
+        let disk = disks.iter().find(|disk| disk.id == block.block_service).unwrap();
+        (0..HOSTS).find(|&host| hosts.name(host) == disk.host).unwrap()
+    };
+    client.spans(file).await.unwrap()[0].all_blocks().map(host).collect()
+}
