@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use eggs_client_core::layout::Layout;
-use eggs_client_core::pace::Transfer;
+use eggs_client_core::pace::{Transfer, Wait};
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::limits::BUSY_DISKS_MAX;
 use eggs_proto::{BlockId, BlockServiceId};
+use eggs_wire::Channel;
 
 use crate::connection::map::Map;
 use crate::connection::shared::Shared;
@@ -18,6 +19,10 @@ use crate::connection::shared::Shared;
 const LONG_BLOCK_BYTES: u32 = 512 << 10;
 /// New spans avoid a host that was far behind for this long. Then one of them finds out again.
 const SLOW_FOR: Duration = Duration::from_secs(15);
+/// About what a connection has taken of each block, and not sent yet.
+const BUFFERED_BYTES: u64 = 2 << 20;
+/// A connection that has sent less in a whole patience stands still.
+const MOVING_BYTES_MIN: u64 = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Sending {
@@ -32,6 +37,38 @@ pub(crate) struct Sent<'a> {
     shared: &'a Shared,
     block: BlockId,
     pub bytes: Arc<AtomicUsize>,
+}
+
+impl Sent<'_> {
+    /// Waits as long as the block moves at least once in `patience`, or a full link explains why it does not.
+    pub async fn while_moving<T>(
+        &self,
+        call: impl Future<Output = T>,
+        channel: &Channel,
+        patience: Duration,
+    ) -> Option<T> {
+        let mut call = std::pin::pin!(call);
+        let mut host_bytes = 0;
+        loop {
+            let taken = self.bytes.load(Ordering::Relaxed);
+            let before = channel.traffic().sent_bytes;
+            if let Ok(result) = tokio::time::timeout(patience, &mut call).await {
+                return Some(result);
+            }
+            if self.bytes.load(Ordering::Relaxed) > taken {
+                host_bytes = 0;
+                continue;
+            }
+            let sent = channel.traffic().sent_bytes - before;
+            host_bytes += sent;
+            let host_quiet_for = if sent < MOVING_BYTES_MIN { patience } else { Duration::ZERO };
+            let asked_bytes = BUFFERED_BYTES * self.shared.sending.lock().blocks.len() as u64;
+            let wait = Wait { lasts: patience, host_bytes, host_quiet_for, asked_bytes };
+            if wait.stalled_for() >= patience {
+                return None;
+            }
+        }
+    }
 }
 
 impl Drop for Sent<'_> {

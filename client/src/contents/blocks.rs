@@ -4,7 +4,7 @@
 
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -146,11 +146,13 @@ impl Shared {
             pb::WriteBlockRequest { part: Some(part) }
         });
         let call = async {
-            bulk::only::<pb::WriteBlockReply>(bulk::call(channel, bulk::WRITE, stream::iter(messages)).await?)
-                .await
+            bulk::only::<pb::WriteBlockReply>(
+                bulk::call(channel.clone(), bulk::WRITE, stream::iter(messages)).await?,
+            )
+            .await
         };
         let patience = self.write_patience(block.service);
-        let reply = match while_moving(call, &sent.bytes, patience).await {
+        let reply = match sent.while_moving(call, &channel, patience).await {
             None => return Err(WriteFailure::Refused(silent(patience))),
             Some(Err(status)) => return Err(WriteFailure::Transport(reason(&status))),
             Some(Ok(reply)) => reply,
@@ -304,23 +306,6 @@ impl Shared {
 
 pub(crate) fn silent(patience: Duration) -> String {
     format!("no answer for {:.1} s", patience.as_secs_f64())
-}
-
-/// Waits as long as `moved` grows at least once in `patience`.
-async fn while_moving<T>(
-    call: impl Future<Output = T>,
-    moved: &AtomicUsize,
-    patience: Duration,
-) -> Option<T> {
-    let mut call = std::pin::pin!(call);
-    let mut before = 0;
-    loop {
-        match tokio::time::timeout(patience, &mut call).await {
-            Ok(result) => return Some(result),
-            Err(_) if moved.load(Ordering::Relaxed) == before => return None,
-            Err(_) => before = moved.load(Ordering::Relaxed),
-        }
-    }
 }
 
 async fn collect(
