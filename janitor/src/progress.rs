@@ -26,7 +26,6 @@ pub(crate) struct Board {
 struct Entry {
     task: pb::JanitorTask,
     rate: Rate,
-    steady_rate: Rate,
 }
 
 impl Board {
@@ -52,7 +51,6 @@ impl Board {
     pub fn stand_still(&self, kind: Kind, about: u64, now: Time) {
         if let Some(entry) = self.tasks.lock().get_mut(&(kind.into(), about)) {
             entry.rate = Rate::new(now);
-            entry.steady_rate = Rate::steady(now);
         }
     }
 
@@ -61,29 +59,8 @@ impl Board {
         self.tasks.lock().retain(|&(of, about), _| of != i32::from(kind) || keep(about));
     }
 
-    /// The spans of all disks share one queue, so all their repairs end together. One that has stopped has no forecast.
-    fn forecast_repairs(&self, now: Time) {
-        let mut tasks = self.tasks.lock();
-        let mut bytes_left = 0;
-        let mut bytes_per_second = 0;
-        let mut moving = Vec::new();
-        for entry in tasks.values_mut().filter(|entry| entry.task.kind() == Kind::JanitorTaskRepair) {
-            entry.task.seconds_left = 0;
-            let left = entry.task.bytes_total.saturating_sub(entry.task.bytes_done);
-            if entry.rate.per_second(now) >= RATE_MIN {
-                bytes_left += left;
-                bytes_per_second += entry.steady_rate.per_second(now);
-                moving.extend((left > 0).then_some(&mut entry.task));
-            }
-        }
-        for task in moving {
-            task.seconds_left = bytes_left.div_ceil(bytes_per_second.max(1));
-        }
-    }
-
     /// The most urgent first.
     pub fn tasks(&self, now: Time) -> Vec<pb::JanitorTask> {
-        self.forecast_repairs(now);
         let mut tasks: Vec<pb::JanitorTask> = self
             .tasks
             .lock()
@@ -111,15 +88,13 @@ fn change_in(
     let entry = tasks.entry((kind.into(), about)).or_insert_with(|| {
         let task =
             pb::JanitorTask { kind: kind.into(), about, started_at: now.0, ..pb::JanitorTask::default() };
-        Entry { task, rate: Rate::new(now), steady_rate: Rate::steady(now) }
+        Entry { task, rate: Rate::new(now) }
     });
     let before = entry.task.bytes_done;
     change(&mut entry.task);
     // The registry refuses a heartbeat with texts that are too long, and would then count this janitor as away.
     entry.task.state = one_line(&entry.task.state);
-    let done = entry.task.bytes_done.saturating_sub(before);
-    entry.rate.add(done, now);
-    entry.steady_rate.add(done, now);
+    entry.rate.add(entry.task.bytes_done.saturating_sub(before), now);
 }
 
 fn one_line(text: &str) -> String {

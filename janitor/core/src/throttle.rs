@@ -86,31 +86,19 @@ pub struct Rate {
     amount: f64,
     seconds: f64,
     at: Time,
-    /// Of a steady one.
-    began: Option<Time>,
 }
 
 const HALF_LIFE: f64 = 5.0;
-const STEADY_HALF_LIFE_MIN: f64 = 30.0;
-const STEADY_HALF_LIFE_MAX: f64 = 600.0;
 
 impl Rate {
     /// Since `now`.
     pub fn new(now: Time) -> Rate {
-        Rate { amount: 0.0, seconds: 0.0, at: now, began: None }
-    }
-
-    /// For a forecast of hours: it looks back over a quarter of its time, up to ten minutes.
-    pub fn steady(now: Time) -> Rate {
-        Rate { began: Some(now), ..Rate::new(now) }
+        Rate { amount: 0.0, seconds: 0.0, at: now }
     }
 
     pub fn add(&mut self, amount: u64, now: Time) {
         let passed = now.since(self.at).as_secs_f64();
-        let half_life = self.began.map_or(HALF_LIFE, |began| {
-            (now.since(began).as_secs_f64() / 4.0).clamp(STEADY_HALF_LIFE_MIN, STEADY_HALF_LIFE_MAX)
-        });
-        let keep = 0.5f64.powf(passed / half_life);
+        let keep = 0.5f64.powf(passed / HALF_LIFE);
         self.amount = self.amount * keep + amount as f64;
         self.seconds = self.seconds * keep + passed;
         self.at = self.at.max(now);
@@ -129,6 +117,15 @@ mod tests {
     use super::*;
 
     const SECOND: u64 = 1_000_000_000;
+
+    #[test]
+    fn repair_yields_only_to_users_who_ask_for_much() {
+        for (users_mb, upkeep_mb, expected) in
+            [(0, 0, false), (2, 0, false), (20, 0, true), (20, 100, true), (20, 1000, false)]
+        {
+            assert_eq!(are_users_busy(users_mb << 20, upkeep_mb << 20, Duration::from_secs(10)), expected);
+        }
+    }
 
     #[test]
     fn a_block_larger_than_a_seconds_bytes_gets_through_and_is_paid_for() {

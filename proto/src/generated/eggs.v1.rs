@@ -7668,7 +7668,7 @@ pub struct JanitorTask {
     /// Snapshots that policies ask for, and the registry has refused because there are too many.
     #[prost(uint64, tag = "16")]
     pub snapshots_missing: u64,
-    /// Of collection, whose time depends on names, and of repair, which ends with its slowest janitor. 0: not known.
+    /// Of collection, whose time depends on names and not on bytes. 0: not known.
     #[prost(uint64, tag = "17")]
     pub seconds_left: u64,
     /// Of spreading below level 3, where no shard counts: files may depend on one failure domain until a round has ended.

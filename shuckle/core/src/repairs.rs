@@ -150,7 +150,7 @@ pub fn task_kind(kind: pb::JanitorTaskKind) -> &'static str {
 
 /// The remaining time of a task at its present rate.
 pub fn left(task: &pb::JanitorTask) -> Option<Duration> {
-    if task.kind() == pb::JanitorTaskKind::JanitorTaskCollect || task.seconds_left > 0 {
+    if task.kind() == pb::JanitorTaskKind::JanitorTaskCollect {
         return (task.seconds_left > 0).then(|| Duration::from_secs(task.seconds_left));
     }
     let bytes = task.bytes_total.checked_sub(task.bytes_done).filter(|&left| left > 0)?;

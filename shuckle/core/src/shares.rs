@@ -214,6 +214,7 @@ fn add_upkeep(
             add(&mut sum, task);
             sum.files_pinned = sum.files_pinned.saturating_add(task.files_pinned);
             sum.bytes_pinned = sum.bytes_pinned.saturating_add(task.bytes_pinned);
+            sum.seconds_left = sum.seconds_left.max(task.seconds_left);
             sum.seconds_late = sum.seconds_late.max(task.seconds_late);
             sum.falls_behind |= task.falls_behind;
         }
@@ -296,7 +297,6 @@ fn least_redundancy(first: &Part<'_>, others: &[Part<'_>]) -> u32 {
 
 fn add(sum: &mut pb::JanitorTask, task: &pb::JanitorTask) {
     sum.started_at = sum.started_at.min(task.started_at);
-    sum.seconds_left = sum.seconds_left.max(task.seconds_left);
     for (sum, more) in [
         (&mut sum.spans_done, task.spans_done),
         (&mut sum.spans_total, task.spans_total),
