@@ -73,7 +73,8 @@ impl Watch<'_> {
     }
 
     pub fn add(&mut self, fetch: Fetch) -> Arc<Fetching> {
-        if let Some(behind) = self.behind.take() {
+        // A disk that is down is asked as a last hope, and replaces nothing.
+        if let Some(behind) = self.behind.take_if(|_| self.shared.map_at_hand().readable(fetch.service)) {
             behind.is_paused.send_replace(true);
             self.paused.push(behind);
         }
