@@ -57,7 +57,8 @@ struct Tally {
     /// The bytes among them that cannot be moved now, because their spans are lost or there is no room.
     bytes_stuck: u64,
     lost: u64,
-    least: Option<i32>,
+    /// How many of the spans that are not repaired can lose so many blocks.
+    redundancies: BTreeMap<i32, u64>,
     /// Spans that will be tried again, and why the last one failed.
     failed: u64,
     trouble: String,
@@ -208,12 +209,20 @@ struct Round {
 struct Progress {
     tallies: BTreeMap<BlockServiceId, Tally>,
     /// The disks on which the spans of the queue have bytes to move, and how many.
-    parts: BTreeMap<SpanKey, Vec<(BlockServiceId, u64)>>,
+    parts: BTreeMap<SpanKey, Vec<Part>>,
     lost: LostSpans,
     done: u64,
     failed: u64,
     /// Disks on which something is still being written.
     waiting: BTreeMap<BlockServiceId, String>,
+}
+
+/// A span on one disk, as it was found.
+#[derive(Debug)]
+struct Part {
+    service: BlockServiceId,
+    bytes: u64,
+    redundancy: i32,
 }
 
 impl Round {
@@ -363,12 +372,15 @@ impl Round {
         let on = |block: &&pb::Block| block.block_service == service.0;
         let blocks = span.blocks.iter().flat_map(|blocks| &blocks.blocks).filter(on).count() as u64;
         let bytes = blocks * need.block_bytes;
-        self.progress.lock().parts.entry(key).or_default().push((service, bytes));
+        self.progress.lock().parts.entry(key).or_default().push(Part {
+            service,
+            bytes,
+            redundancy: need.redundancy,
+        });
         self.update(service, |tally| {
             tally.left += 1;
             tally.bytes_left += bytes;
-            let least = tally.least.unwrap_or(i32::MAX);
-            tally.least = Some(least.min(need.redundancy));
+            *tally.redundancies.entry(need.redundancy).or_default() += 1;
         });
         self.offer(key, &need);
     }
@@ -450,7 +462,7 @@ impl Round {
                 if fixed.lost {
                     self.progress.lock().lost.insert(key, !parts.is_empty());
                 }
-                for (service, found) in parts {
+                for Part { service, bytes: found, redundancy } in parts {
                     let blocks = fixed.replaced.iter().filter(|(from, _)| *from == service).count();
                     let bytes = blocks as u64 * fixed.block_bytes;
                     self.update(service, |tally| {
@@ -460,6 +472,7 @@ impl Round {
                             tally.not_done(found.saturating_sub(bytes), &Left::Lost);
                         } else {
                             (tally.left, tally.done) = (tally.left.saturating_sub(1), tally.done + 1);
+                            tally.redundancies.entry(redundancy).and_modify(|spans| *spans -= 1);
                         }
                     });
                 }
@@ -481,7 +494,7 @@ impl Round {
                 }
                 let trouble = error.to_string();
                 let why = if no_room { Left::NoRoom(trouble) } else { Left::Failed(trouble) };
-                for (service, bytes) in parts {
+                for Part { service, bytes, .. } in parts {
                     self.update(service, |tally| tally.not_done(bytes, &why));
                 }
                 self.progress.lock().failed += 1;
@@ -502,8 +515,8 @@ impl Round {
             task.bytes_done = tally.bytes_done;
             task.bytes_total = tally.bytes_done + tally.bytes_left;
             task.spans_lost = tally.lost;
-            task.least_redundancy = match tally.least {
-                Some(least) => clamped(least),
+            task.least_redundancy = match tally.redundancies.iter().find(|(_, spans)| **spans > 0) {
+                Some((&least, _)) => clamped(least),
                 None if task.least_redundancy == NOTHING_AT_RISK => 0,
                 None => task.least_redundancy,
             };
