@@ -1,4 +1,4 @@
-//! Upper bounds on what a build counts: fsyncs, requests, memory and what a bucket sends.
+//! Upper bounds on what a build counts: fsyncs, requests, memory and bytes that are sent.
 //!
 //! Times, rates and CPU have no bounds, and neither have their ratios. They depend on the machine, so healthy code would miss a bound
 //! on a slow or busy one.
@@ -11,6 +11,22 @@ const BOUNDS: &[(&str, &str, u32, f64)] = &[
     ("start", "rebuild_million_rss_mib", 0, 600.0),
     ("meta", "mkdir_fsyncs", 1, 1.1),
     ("replicated", "create_fsyncs", 64, 0.2),
+    ("links", "many_writers_wire", 3, 1.2),
+    ("links", "many_writers_wire", 6, 1.2),
+    ("links", "many_writers_wire", 12, 1.2),
+    ("links", "many_readers_wire", 3, 1.2),
+    ("links", "many_readers_wire", 6, 1.3),
+    ("links", "many_readers_wire", 12, 1.3),
+    ("links", "one_writer_wire", 12, 1.1),
+    ("links", "one_reader_wire", 12, 1.1),
+    ("links", "mount_four_readers_wire", 12, 1.1),
+    ("links", "slow_host_writers_wire", 12, 1.2),
+    ("links", "repair_wire", 12, 1.5),
+    ("links", "idle_wire", 12, 25.0),
+    ("seeks", "128kib_writes", 0, 3.5),
+    ("seeks", "128kib_flushes", 0, 7.0),
+    ("seeks", "128kib_reads", 0, 1.2),
+    ("seeks", "3mib_reads", 0, 10.0),
     ("tiers", "four_hosts_sent", 4, 1.2),
 ];
 

@@ -257,7 +257,10 @@ impl Lab<'_> {
         self.many(report, &minio, "minio_")?;
         // All of it passes one host, so a longer file would only take longer.
         self.one(report, &minio, "minio_", &self.part)?;
-        self.slow(report, &minio, "minio_")
+        if let Err(error) = self.slow(report, &minio, "minio_") {
+            eprintln!("MinIO has failed with a slow host: {error:#}");
+        }
+        Ok(())
     }
 
     fn rest(&self, time: Duration) -> Result<Cost> {

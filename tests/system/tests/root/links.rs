@@ -37,16 +37,18 @@ fn full_links_carry_each_byte_once_and_a_slow_host_is_left_out() {
 
             // Its host stays reachable, and nothing ends the wait for it but a hedge.
             let hung = host_of_block(&client, &hosts, client.stat("/file").await.unwrap().inode).await[0];
-            let hedges = client.metrics().hedges;
+            let client = hosts.client().await;
             hosts.process(hung, "blockd").hold();
             assert!(read(&client, "/file").await == contents);
-            assert!(client.metrics().hedges > hedges);
+            assert!(client.metrics().hedges > 0);
             hosts.process(hung, "blockd").signal(Signal::CONT);
         });
         (0..HOSTS).for_each(|host| network.limit(host, "eth0", 10.0 * MBIT));
         hosts.wait_until_whole();
         runtime().block_on(async {
             let client = hosts.client().await;
+            // On a busy machine, a host could fall behind while its connection opens.
+            client.block_stats().await.unwrap();
             network.limit(LAST, "eth0", MBIT / 8.0);
             let contents = bytes(16 << 20, 2);
             let file = client.make("/other").file(contents.clone()).await.unwrap().inode;
