@@ -217,7 +217,8 @@ struct Budgeted {
 pub(super) async fn chunks_of(pieces: Vec<Piece>, range: Range<u64>) -> Result<Vec<Bytes>> {
     let mut chunks = Vec::new();
     for piece in pieces {
-        let (fetched, mut start) = (piece.fetched.await?, piece.range.start);
+        let fetched = piece.fetched.await?;
+        let mut start = piece.range.start;
         for chunk in &fetched.chunks {
             let within = |at: u64| at.saturating_sub(start).min(chunk.len() as u64) as usize;
             let wanted = within(range.start)..within(range.end);
