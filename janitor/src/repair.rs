@@ -372,15 +372,16 @@ impl Round {
         let on = |block: &&pb::Block| block.block_service == service.0;
         let blocks = span.blocks.iter().flat_map(|blocks| &blocks.blocks).filter(on).count() as u64;
         let bytes = blocks * need.block_bytes;
-        self.progress.lock().parts.entry(key).or_default().push(Part {
-            service,
-            bytes,
-            redundancy: need.redundancy,
-        });
         self.update(service, |tally| {
             tally.left += 1;
             tally.bytes_left += bytes;
             *tally.redundancies.entry(need.redundancy).or_default() += 1;
+        });
+        // After the tally: a worker may finish the span for another disk now, and subtracts its parts.
+        self.progress.lock().parts.entry(key).or_default().push(Part {
+            service,
+            bytes,
+            redundancy: need.redundancy,
         });
         self.offer(key, &need);
     }
