@@ -22,6 +22,11 @@ impl pb::Calendar {
         }
     }
 
+    /// Locks end by this date, which is not ahead even if the clocks are.
+    pub fn lock_date(&self, date: Time) -> Time {
+        Time(date.0.saturating_sub(self.unconfirmed_ns))
+    }
+
     /// The cluster's instant at a date.
     pub fn instant(&self, date: Time) -> Time {
         let Some(last) = self.corrections.iter().rfind(|correction| correction.date <= date.0) else {

@@ -39,6 +39,8 @@ pub struct GuardedClock {
     gap: Duration,
     /// By the steady clock.
     gap_ends_at: Duration,
+    /// The registry has answered a report since the gap began, so locks can go on waiting for it.
+    is_gap_reported: bool,
     calendar: pb::Calendar,
     instants: HybridClock,
     /// The latest instant that is known to be in a log.
@@ -83,12 +85,13 @@ impl GuardedClock {
         if was_off && ahead > RESTART_MAX {
             // An earlier gap has settled meanwhile.
             self.gap = ahead;
+            self.is_gap_reported = false;
             self.gap_ends_at = now.steady + SETTLING;
         }
         if was_off || are_near(now.wall, self.date) {
             self.date = now.wall;
             self.is_adrift = false;
-            if now.steady >= self.gap_ends_at {
+            if self.is_gap_reported && now.steady >= self.gap_ends_at {
                 self.gap = Duration::ZERO;
             }
         }
@@ -104,7 +107,13 @@ impl GuardedClock {
         self.instants.now(self.instant_of_date())
     }
 
-    /// The date by which locks and other deadlines end at `instant`. `None`: the instant is that date.
+    /// As [`GuardedClock::deadline_date`], for locks.
+    pub fn lock_date(&self, instant: Time) -> Option<Time> {
+        let date = self.calendar.lock_date(self.deadline_date(instant).unwrap_or(instant));
+        (date != instant).then_some(date.max(Time(1)))
+    }
+
+    /// The date by which deadlines end at `instant`. `None`: the instant is that date.
     pub fn deadline_date(&self, instant: Time) -> Option<Time> {
         let sure = self.date.saturating_sub(self.gap);
         (instant.since(sure) > CLOCK_AHEAD_MAX).then_some(sure.max(Time(1)))
@@ -134,7 +143,13 @@ impl GuardedClock {
     pub fn report(&self) -> pb::ClockReport {
         let wall = self.last.wall.0;
         let leap_ns = wall.wrapping_sub(self.date.0).cast_signed();
-        pb::ClockReport { wall, leap_ns, gap_ns: nanos(self.gap), logged: self.logged.0 }
+        pb::ClockReport {
+            wall,
+            leap_ns,
+            gap_ns: nanos(self.gap),
+            logged: self.logged.0,
+            is_synchronized: false,
+        }
     }
 
     /// On the registry's leader: answers the report of a store. `calendar` is that of the registry's rows.
@@ -148,6 +163,9 @@ impl GuardedClock {
     /// Takes in the registry's answer, which is at most `age` old. A store that believes its own host keeps its date, so a wrong clock
     /// of the registry's leader does not spread.
     pub fn follow(&mut self, cluster: &pb::ClusterClock, age: Duration) {
+        if !std::mem::replace(&mut self.is_gap_reported, true) {
+            self.gap_ends_at = self.gap_ends_at.max(self.last.steady + SETTLING / 10);
+        }
         self.learn(cluster.calendar.as_ref());
         self.raise(Time(cluster.logged));
         let date = Time(cluster.date);
@@ -166,6 +184,7 @@ impl GuardedClock {
     fn learn(&mut self, calendar: Option<&pb::Calendar>) {
         let known = self.calendar.confirmed.unwrap_or_default();
         let Some(calendar) = calendar else { return };
+        self.calendar.unconfirmed_ns = calendar.unconfirmed_ns;
         let Some(confirmed) = calendar.confirmed.filter(|new| new.instant > known.instant) else { return };
         self.calendar = calendar.clone();
         let date = Time(confirmed.date);
@@ -244,7 +263,11 @@ mod tests {
         let mut corrected = clock.clone();
         let now = corrected.read(at(400, 400)).now();
         assert_eq!(corrected.deadline_date(now), Some(date(400)));
-        let now = clock.read(at(400, 3 * DAY + 400)).now();
+        let report = clock.read(at(400, 3 * DAY + 400)).report();
+        assert_ne!(report.gap_ns, 0, "the registry does not know it yet");
+        let answer = clock.answer(&report, None);
+        clock.follow(&answer, Duration::ZERO);
+        let now = clock.read(at(500, 3 * DAY + 500)).now();
         assert_eq!(clock.deadline_date(now), None);
     }
 

@@ -5,6 +5,9 @@ use std::fmt;
 use crate::text::{period, utc_minute};
 use crate::{Time, pb};
 
+/// With this command, an admin says that the clocks are right.
+pub const TRUST_CLOCK: &str = "eggsctl gc run --trust-clock";
+
 /// A reason to believe that the cluster would destroy what people still need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doubt {
@@ -62,7 +65,7 @@ impl Doubt {
     pub fn command(self) -> &'static str {
         match self {
             Doubt::NewerBackup(_) => "eggsctl gc run --discard-newer",
-            _ if self.is_about_clocks() => "eggsctl gc run --trust-clock",
+            _ if self.is_about_clocks() => TRUST_CLOCK,
             _ => "eggsctl gc run",
         }
     }
@@ -93,6 +96,13 @@ impl fmt::Display for Doubt {
 /// As in `3 hours back`.
 pub fn leap_text(seconds: i64) -> String {
     format!("{} {}", period(seconds.unsigned_abs()), if seconds < 0 { "back" } else { "ahead" })
+}
+
+/// For people: that locks wait for [unconfirmed time](pb::Calendar::lock_date). Nothing else does, so this is not a doubt.
+pub fn late_locks(map: &pb::ClusterMapReply) -> Option<String> {
+    let minutes = map.calendar.as_ref()?.unconfirmed_ns.div_ceil(60_000_000_000);
+    (minutes > 0)
+        .then(|| format!("locks end {} late, because the clocks may be that far ahead", period(60 * minutes)))
 }
 
 /// All doubts of a cluster, the gravest first. A pause is listed only if there is no other.

@@ -258,7 +258,7 @@ impl Handler {
         let cluster = Arc::clone(&self.cluster.borrow());
         let is_full = self.shell.consensus.is_almost_full();
         let room = check_room(shard, &write, writer.authorized, &cluster, is_full);
-        let date = self.shell.consensus.deadline_date();
+        let date = self.shell.consensus.lock_date();
         let admission = Arc::new(OnceLock::new());
         let lacking = Arc::new(OnceLock::new());
         let prepare = {

@@ -282,6 +282,13 @@ impl Handle {
         clock.deadline_date(now)
     }
 
+    /// The date by which locks end now. `None`: that is the present instant.
+    pub fn lock_date(&self) -> Option<Time> {
+        let mut clock = self.shared.clock.read();
+        let now = clock.now();
+        clock.lock_date(now)
+    }
+
     /// Notes the time for the next start. Blocks.
     pub fn save_clock(&self) {
         self.shared.clock.save();

@@ -35,11 +35,11 @@
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod asker;
-mod boot_time;
 mod buffered;
 pub mod bulk;
 mod calls;
 mod channel;
+mod clocks;
 mod connection;
 mod identity;
 pub mod in_process;
@@ -50,10 +50,10 @@ mod trust;
 mod web_certificate;
 
 pub use asker::{Asker, entropy, has_other_secret, reason};
-pub use boot_time::boot_time;
 pub use buffered::Buffered;
 pub use calls::Calls;
 pub use channel::Channel;
+pub use clocks::{boot_time, is_clock_synchronized};
 pub use connection::{AddressError, Purpose, connect};
 pub use identity::{Identity, authority_certificate};
 pub use traffic::{Traffic, limit_unsent};

@@ -35,9 +35,10 @@ pub async fn end(client: &Client, consent: Consent) -> Result<Vec<String>> {
     }
     let (of_clocks, mut others): (Vec<_>, Vec<_>) =
         doubt::all(&map).into_iter().partition(|doubt| doubt.is_about_clocks());
-    if consent.trusts_clock && !of_clocks.is_empty() {
+    let late_locks = doubt::late_locks(&map);
+    if consent.trusts_clock && (!of_clocks.is_empty() || late_locks.is_some()) {
         follow_clocks(client).await?;
-        return Ok(of_clocks.iter().map(Doubt::to_string).collect());
+        return Ok(of_clocks.iter().map(Doubt::to_string).chain(late_locks).collect());
     }
     // A gap ends by itself.
     if let Some(&doubt) = of_clocks.iter().find(|doubt| !matches!(doubt, Doubt::Gap(_))) {

@@ -55,7 +55,7 @@ impl Client {
     ) -> BoxFuture<'a, Result<ObjectLock>> {
         Box::pin(async move {
             let state = self.version_at(path, version).await?.state();
-            let until = Some(Time(state.locked_until)).filter(|&until| until > self.date());
+            let until = Some(Time(state.locked_until)).filter(|&until| until > self.lock_date());
             Ok(ObjectLock { until, has_legal_hold: state.has_legal_hold })
         })
     }

@@ -296,7 +296,7 @@ impl Claims {
         directory: InodeId,
         entry: &pb::Entry,
     ) -> Result<bool> {
-        let now = self.keepers.read_at();
+        let now = self.keepers.read_at().min(self.upkeep.client.lock_date());
         if !entry.name.is_empty() || !self.keepers.has_object_locks() {
             return Ok(entry.state().is_locked(now));
         }

@@ -118,7 +118,7 @@ impl History {
         let is_newest = std::mem::take(&mut self.is_at_newest);
         let can_undelete = version.owned && self.is_free && (is_newest || !version.target.is_directory());
         let id = self.id_of(&version).await.about(&self.path)?;
-        let object = ObjectVersion::new(id, version.entry.state(), self.client.date());
+        let object = ObjectVersion::new(id, version.entry.state(), self.client.lock_date());
         Ok(Some(Revision { version, earlier, can_undelete, object }))
     }
 

@@ -95,7 +95,7 @@ async fn object_version(
     }
     Ok(version.map(|version| {
         let id = directory.versioned().map(|_| version.id);
-        ObjectVersion::new(id, version.state(), view.client().date())
+        ObjectVersion::new(id, version.state(), view.client().lock_date())
     }))
 }
 

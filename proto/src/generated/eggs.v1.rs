@@ -6343,6 +6343,9 @@ pub struct ClockReport {
     /// No group of the store has a later entry.
     #[prost(fixed64, tag = "4")]
     pub logged: u64,
+    /// The kernel says that a time service keeps `wall` right.
+    #[prost(bool, tag = "5")]
+    pub is_synchronized: bool,
 }
 /// The registry's clock, in the answer.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6366,6 +6369,19 @@ pub struct Calendar {
     /// The confirmations at which the cluster's time was ahead, the oldest first.
     #[prost(message, repeated, tag = "2")]
     pub corrections: ::prost::alloc::vec::Vec<DatedInstant>,
+    /// The dates may be this far ahead, because the cluster has followed a rest or a leap that nothing has confirmed. Locks wait for it.
+    #[prost(uint64, tag = "3")]
+    pub unconfirmed_ns: u64,
+}
+/// The cluster goes by clocks that no admin has confirmed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowClock {
+    /// What they show after a leap. 0: there was none.
+    #[prost(fixed64, tag = "1")]
+    pub date: u64,
+    /// For the Calendar.
+    #[prost(uint64, tag = "2")]
+    pub unconfirmed_ns: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DatedInstant {
@@ -11401,7 +11417,7 @@ pub struct RegistryCommand {
     pub date: u64,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520, 622, 600, 610, 611, 612"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520, 622, 600, 610, 638, 611, 612"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -11509,6 +11525,8 @@ pub mod registry_command {
         /// The hosts' clocks are right, and show this date.
         #[prost(fixed64, tag = "610")]
         ConfirmClock(u64),
+        #[prost(message, tag = "638")]
+        FollowClock(super::FollowClock),
         #[prost(message, tag = "611")]
         NoteBirthmarks(super::Birthmarks),
         /// True: a new reign begins. False: the last one goes on.

@@ -17,7 +17,7 @@ use crate::history::events;
 use crate::hosts::clock_off;
 use crate::machine::{Stop, conflict, founding};
 use crate::stores::StoreHealth;
-use crate::{SharedMap, level, schema};
+use crate::{SharedMap, level, list_pins, locked, schema};
 
 /// Clocks that were set back by no more than this are believed once they have settled. That covers a hardware clock in local time.
 const SET_BACK_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -88,28 +88,63 @@ impl Health {
         let Some(meta) = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_DRIVES) else {
             return Ok(None);
         };
-        if let Some(wall) = self.settled_leap(now) {
-            return Ok(Some(Command::ConfirmClock(wall.0)));
+        if let Some(followed) = self.next_clock_note(view, &meta, now)? {
+            return Ok(Some(Command::FollowClock(followed)));
         }
         let marks = self.birthmarks();
         if !is_copy(&meta, &marks) && marks.iter().any(|mark| !meta.birthmarks.contains(mark)) {
             return Ok(Some(Command::NoteBirthmarks(pb::Birthmarks { marks })));
         }
-        Ok(self.next_reign(&meta, now))
+        self.next_reign(view, &meta, now)
     }
 
-    /// Only a bucket needs to know how long a reign has lasted.
-    fn next_reign(&mut self, meta: &pb::RegistryMetaRow, now: Time) -> Option<Command> {
+    /// A rest cannot be told from a clock that is ahead. So locks wait for the longest one, until a time service vouches for the clocks.
+    fn next_clock_note(
+        &mut self,
+        view: &dyn Table,
+        meta: &pb::RegistryMetaRow,
+        now: Time,
+    ) -> Result<Option<pb::FollowClock>, TableError> {
+        let settled = self.settled_leap(now);
+        let clocks = Vec::from_iter(self.heard_stores(now).filter_map(|store| store.clock));
+        let sure = |clock: &pb::ClockReport| {
+            clock.wall.saturating_sub_signed(clock.leap_ns).saturating_sub(clock.gap_ns)
+        };
+        let Some(sure_date) = clocks.iter().map(sure).min() else { return Ok(None) };
+        let noted = meta.calendar.as_ref().map_or(0, |calendar| calendar.unconfirmed_ns);
+        let gap = median(clocks.iter().map(|clock| clock.gap_ns)).unwrap_or(0);
+        let leap = median(clocks.iter().map(|clock| clock.leap_ns)).filter(|_| settled.is_some());
+        let mut unconfirmed_ns = noted.max(gap).max(leap.unwrap_or(0).max(0).cast_unsigned());
+        let vouched = clocks.iter().filter(|clock| clock.is_synchronized && clock.leap_ns == 0);
+        // A new leader has heard only the first stores.
+        if unconfirmed_ns != 0
+            && (2 * vouched.count() > schema::stores(view)?.len()
+                || locked::lock_text(&list_pins(view, Time(sure_date))?).is_none())
+        {
+            unconfirmed_ns = 0;
+        }
+        let date = settled.map_or(0, |wall| wall.0);
+        Ok((date != 0 || unconfirmed_ns != noted).then_some(pb::FollowClock { date, unconfirmed_ns }))
+    }
+
+    /// Only buckets need to know how long a reign has lasted.
+    fn next_reign(
+        &mut self,
+        view: &dyn Table,
+        meta: &pb::RegistryMetaRow,
+        now: Time,
+    ) -> Result<Option<Command>, TableError> {
         let last = meta.reigns.last().map_or(0, |reign| reign.began_at);
         let is_new = *self.doubts.reign_before.get_or_insert(last) == last;
         let mut reports = self.services.values().map(|service| &service.report);
         let is_due = is_new
             || now.since(self.doubts.reign_noted_at) >= REIGN_INTERVAL
-                && reports.any(|report| is_bucket(report.storage_class, &report.path));
+                && (reports.any(|report| is_bucket(report.storage_class, &report.path))
+                    || !schema::exports(view)?.is_empty());
         if is_due {
             self.doubts.reign_noted_at = now;
         }
-        is_due.then_some(Command::NoteReign(is_new))
+        Ok(is_due.then_some(Command::NoteReign(is_new)))
     }
 
     /// What the clocks show, if their leap may be right and has lasted. A virtual machine that was paused makes such a leap.
@@ -196,8 +231,13 @@ pub fn dated(
     Ok(pb::RegistryCommand { date: if is_obeyed { date.0 } else { 0 }, ..command })
 }
 
-pub(crate) fn confirm_clock(tx: &mut Tx<'_>, time: Time, date: Time) -> Result<Reply, Stop> {
-    let reply = change(tx, |meta| meta.calendar.get_or_insert_default().confirm(time, date))?;
+pub(crate) fn follow_clock(tx: &mut Tx<'_>, time: Time, op: pb::FollowClock) -> Result<Reply, Stop> {
+    let date = Time(op.date);
+    let reply = change(tx, |meta| meta.calendar.get_or_insert_default().unconfirmed_ns = op.unconfirmed_ns)?;
+    if date.is_unset() {
+        return Ok(reply);
+    }
+    change(tx, |meta| meta.calendar.get_or_insert_default().confirm(time, date))?;
     events::happened(
         tx,
         time,

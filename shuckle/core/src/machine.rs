@@ -105,7 +105,10 @@ fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<
         Some(Command::RenewUser(op)) => users::renew(tx, date, &op),
         Some(Command::RaiseReplicas(op)) => replicas::raise(tx, op),
         Some(Command::SetLosses(op)) => drives::set_losses(tx, op),
-        Some(Command::ConfirmClock(date)) => doubts::confirm_clock(tx, time, Time(date)),
+        Some(Command::ConfirmClock(date)) => {
+            doubts::follow_clock(tx, time, pb::FollowClock { date, unconfirmed_ns: 0 })
+        }
+        Some(Command::FollowClock(op)) => doubts::follow_clock(tx, time, op),
         Some(Command::NoteBirthmarks(op)) => doubts::note_birthmarks(tx, op.marks),
         Some(Command::NoteReign(is_new)) => doubts::note_reign(tx, time, is_new),
         Some(Command::SkipNumbers(op)) => {

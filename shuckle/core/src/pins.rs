@@ -42,7 +42,8 @@ pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsR
 pub fn list_pins_by(view: &dyn Table, now: Time, date: Time) -> Result<pb::ListPinsReply, TableError> {
     let mut pins = schema::pins(view)?;
     let ends_by = date_of_ends(view, date)?;
-    pins.retain(|pin| !is_over(pin, ends_by));
+    let date = lock_date(view, date)?;
+    pins.retain(|pin| !is_over(pin, ends_by) || locked::holds(pin, date));
     for pin in pins.iter_mut().filter(|pin| !locked::holds(pin, date)) {
         pin.locked_until = 0;
     }
@@ -87,6 +88,10 @@ fn date_of_ends(view: &dyn Table, date: Time) -> Result<Time, TableError> {
     Ok(unreviewed.map_or(date, |restore| date.min(Time(restore.cut))))
 }
 
+fn lock_date(view: &dyn Table, date: Time) -> Result<Time, TableError> {
+    Ok(crate::doubts::calendar(view)?.unwrap_or_default().lock_date(date))
+}
+
 pub(crate) fn is_over(pin: &pb::Pin, now: Time) -> bool {
     pin.until != 0 && pin.until <= now.0
 }
@@ -120,10 +125,11 @@ pub(crate) fn put(tx: &mut Tx<'_>, now: Time, date: Time, op: pb::PutPin) -> Res
     if meta.level >= LEVEL_NEEDS && is_of_removed_export(tx, &pin)? {
         return Err(RegistryError::NotFound.with("the export of this snapshot").into());
     }
+    let lock_date = lock_date(tx, date)?;
     let date = date_of_ends(tx, date)?;
     let (mut others, mut bytes, mut instants) = (0, pin.encoded_len(), BTreeSet::from([pin.instant]));
     for mut other in schema::pins(tx)? {
-        if is_over(&other, date) {
+        if is_over(&other, date) && !locked::holds(&other, lock_date) {
             tx.delete(schema::pin_key(other.directory, &other.name))?;
         } else if (other.directory, &other.name) != (pin.directory, &pin.name) {
             others += 1;
@@ -167,7 +173,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, now: Time, op: &pb::DeletePin) -> Result<R
         return Err(pb::Error { message, ..RegistryError::NotFound.bare() }.into());
     };
     // The leader cannot check this earlier: the snapshot may be in the log, and not yet applied.
-    if locked::holds(&pin, now) && !op.breaks_lock {
+    if locked::holds(&pin, lock_date(tx, now)?) && !op.breaks_lock {
         let message = format!("permission denied: {}", pin.lock_text());
         return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() }.into());
     }

@@ -397,7 +397,10 @@ impl Store {
             slow_transactions: reported.slow,
             boot: self.boot,
             clock_lead: u64::try_from(self.handle.clock_lead().as_nanos()).unwrap_or(u64::MAX),
-            clock: Some(self.handle.with_clock(|clock| clock.report())),
+            clock: Some(pb::ClockReport {
+                is_synchronized: eggs_wire::is_clock_synchronized(),
+                ..self.handle.with_clock(|clock| clock.report())
+            }),
             level: LEVEL,
             full,
             closed_below: self.directory.lock().closed_below(),

@@ -20,7 +20,22 @@ pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     if !doubts.iter().any(|doubt| matches!(doubt, Doubt::Leap(_))) {
         found.extend(single_leaps(map));
     }
+    if !doubts.iter().any(|doubt| doubt.is_about_clocks()) {
+        found.extend(late_locks(map));
+    }
     found
+}
+
+fn late_locks(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let text = doubt::late_locks(map)?;
+    let command = doubt::TRUST_CLOCK;
+    let advice =
+        format!("this ends once a time service has set the clocks. If they are right, run `{command}`");
+    Some(
+        Finding::new(Kind::ClockSettling, Severity::Note, format!("{text}: {advice}"), advice)
+            .with_title(text)
+            .with_command(command),
+    )
 }
 
 /// It replaces most other findings of a read-only restore, which has no janitor and can write to no disk.

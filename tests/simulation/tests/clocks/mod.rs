@@ -48,6 +48,7 @@ struct World {
     health: Health,
     /// The true ends of the snapshots.
     ends: Vec<Time>,
+    has_time_service: bool,
 }
 
 fn time(seconds: i64) -> Time {
@@ -68,6 +69,7 @@ impl World {
             table: MemoryTable::default(),
             health: Health::new(time(BEGINNING), Duration::ZERO),
             ends: Vec::new(),
+            has_time_service: false,
         };
         let found = pb::FoundCluster {
             cluster_id: vec![1; 16].into(),
@@ -117,7 +119,7 @@ impl World {
 
     fn heartbeat(&mut self, host: usize) {
         let clock = &self.hosts[host].clock;
-        let report = clock.report();
+        let report = pb::ClockReport { is_synchronized: self.has_time_service, ..clock.report() };
         self.ask(&Op::RegisterStore(pb::RegisterStore {
             id: host as u64 + 1,
             kind: pb::StoreKind::StoreShuckle.into(),
@@ -138,6 +140,14 @@ impl World {
     }
 
     fn run_for(&mut self, seconds: i64) -> Result<(), String> {
+        self.run_checking(seconds, World::check)
+    }
+
+    fn run_checking(
+        &mut self,
+        seconds: i64,
+        check: fn(&mut World) -> Result<(), String>,
+    ) -> Result<(), String> {
         for _ in 0..seconds / HEARTBEAT {
             self.now += HEARTBEAT;
             for host in &mut self.hosts {
@@ -147,7 +157,7 @@ impl World {
             if let Some(planned) = self.health.next_command(&self.table, time(self.now)).unwrap() {
                 self.log(planned.command);
             }
-            self.check()?;
+            check(self)?;
         }
         Ok(())
     }
@@ -181,13 +191,22 @@ impl World {
         self.health.map(&self.table, time(self.now), false).unwrap()
     }
 
-    fn check(&mut self) -> Result<(), String> {
+    fn check_locks(&mut self) -> Result<(), String> {
         let latest = time(self.now).saturating_add(TOLERANCE);
         let (instant, date) = self.instant_and_date();
         let pins = list_pins_by(&self.table, instant, date.unwrap_or(instant)).unwrap().pins;
         if self.ends.iter().any(|&end| end > latest && pins.iter().all(|pin| pin.locked_until != end.0)) {
             return Err("a lock has ended early".to_owned());
         }
+        match self.leader().lock_date(instant).unwrap_or(instant) > latest {
+            true => Err("object locks would end early".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    fn check(&mut self) -> Result<(), String> {
+        self.check_locks()?;
+        let latest = time(self.now).saturating_add(TOLERANCE);
         match self.leader().date() > latest && !Destruction::Collection.waits(&self.map()) {
             true => Err("the collector runs by a wrong date".to_owned()),
             false => Ok(()),
@@ -247,5 +266,42 @@ fn leaps_of_time_end_no_lock() {
 fn planted_bugs_of_clocks_are_caught() {
     for bug in [Bug::NoteLost, Bug::Undated, Bug::AnswerIgnored] {
         assert!((0..100).any(|seed| history(seed, Some(bug)).is_err()), "{bug:?}");
+    }
+}
+
+/// The cluster follows such a clock, since it may have been off.
+#[test]
+fn a_plausible_clock_that_stays_ahead_ends_no_lock() {
+    for (hosts, restarts) in [(1, false), (1, true), (3, false), (3, true)] {
+        let mut world = World::new(hosts, None);
+        world.lock_snapshot(DAY);
+        world.hosts.iter_mut().for_each(|host| host.error = 5 * DAY);
+        for _ in 0..2 {
+            if restarts {
+                world.restart_after(10);
+            }
+            assert_eq!(world.run_checking(700, World::check_locks), Ok(()), "{hosts}, {restarts}");
+            world.lock_snapshot(DAY);
+        }
+        assert!(!world.map().collection_paused);
+    }
+}
+
+#[test]
+fn locks_wait_for_a_rest_until_it_is_confirmed_or_they_are_over() {
+    let ends: [fn(&mut World); 3] = [
+        |world| world.has_time_service = true,
+        |world| world.ask(&Op::PauseCollection(pb::PauseCollection { paused: true, trusts_clock: true })),
+        |world| world.now += DAY,
+    ];
+    for end in ends {
+        let mut world = World::new(3, None);
+        world.lock_snapshot(DAY);
+        world.restart_after(3 * DAY);
+        world.run_for(400).unwrap();
+        assert!(doubt::late_locks(&world.map()).unwrap().contains("3 days late"));
+        end(&mut world);
+        world.run_for(20).unwrap();
+        assert_eq!(doubt::late_locks(&world.map()), None);
     }
 }
