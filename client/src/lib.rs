@@ -201,6 +201,17 @@ impl Client {
         self.date_of(self.now())
     }
 
+    /// Keeps at most this many reads of contents in flight, and as many writes. Each asks the disks of one span. Only the first call counts.
+    pub fn limit_requests(&self, most: std::num::NonZeroU16) {
+        self.shared.read_limit.set(most);
+        self.shared.write_limit.set(most);
+    }
+
+    /// Locks have ended up to this date. It is before [`Client::date`] while the clocks may be ahead.
+    pub fn lock_date(&self) -> Time {
+        self.shared.map().calendar.lock_date(self.date())
+    }
+
     /// [`Client::date`], for a lock that is to last for a given time.
     ///
     /// # Errors

@@ -169,10 +169,18 @@ impl Cache {
     /// # Errors
     /// If no thread can be started.
     pub fn prune_every(&self, period: Duration) -> io::Result<()> {
+        self.prune_with_nice(period, 19)
+    }
+
+    /// As [`Cache::prune_every`], with another priority.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    pub fn prune_with_nice(&self, period: Duration, nice: u8) -> io::Result<()> {
         let cache = Arc::downgrade(&self.0);
         let work = move || {
             // On Linux this concerns the calling thread alone.
-            let _ = rustix::process::setpriority_process(None, 19);
+            let _ = rustix::process::setpriority_process(None, nice.into());
             while let Some(cache) = cache.upgrade() {
                 let since = |ledger: Ledger| ledger.pruned_at.elapsed().unwrap_or(period);
                 let left = period.saturating_sub(cache.files.ledger().map_or(Duration::ZERO, since));

@@ -17,6 +17,7 @@ pub(crate) mod passes;
 pub(crate) mod peer;
 pub(crate) mod placement_cache;
 pub(crate) mod registry;
+mod request_limit;
 pub(crate) mod requests;
 pub(crate) mod sending;
 pub(crate) mod shared;

@@ -31,6 +31,7 @@ use crate::connection::offline::Offline;
 use crate::connection::passes::{Passes, Source};
 use crate::connection::peer::{Peer, Runtimes, connect};
 use crate::connection::placement_cache::PlacementCache;
+use crate::connection::request_limit::RequestLimit;
 use crate::connection::sending::Sending;
 use crate::connection::shared_holds::Sharing;
 use crate::connection::tickets::TicketCache;
@@ -87,6 +88,8 @@ pub(crate) struct Shared {
     /// Which of their hosts do not answer, by address.
     pub silences: Mutex<Silences<Arc<str>>>,
     pub sending: Mutex<Sending>,
+    pub read_limit: RequestLimit,
+    pub write_limit: RequestLimit,
     /// As in [`pb::RequestHeader`].
     pub is_upkeep: AtomicBool,
     /// Files that are being written, and the task that keeps them from expiring.
@@ -159,6 +162,8 @@ impl Shared {
             latencies: Mutex::default(),
             silences: Mutex::default(),
             sending: Mutex::default(),
+            read_limit: RequestLimit::default(),
+            write_limit: RequestLimit::default(),
             is_upkeep: AtomicBool::new(false),
             keeper: Mutex::default(),
             keeping: Mutex::default(),

@@ -270,6 +270,9 @@ impl Shared {
                 let (places, items): (Vec<usize>, Vec<I>) = items.into_iter().unzip();
                 let call = &call;
                 async move {
+                    let limit =
+                        if matches!(kind, Kind::BlockWrite) { &self.write_limit } else { &self.read_limit };
+                    let _turn = limit.turn().await;
                     let span =
                         debug_span!("block_batch", ?kind, address = %peer.address, blocks = items.len());
                     (places, self.counters.measure(kind, span, call(peer, items)).await)

@@ -91,6 +91,7 @@ impl Shared {
         span: &Encoded,
         patience: Duration,
     ) -> Result<Vec<Bytes>, String> {
+        let _turn = self.write_limit.turn().await;
         let mut proofs = vec![Bytes::new(); blocks.len()];
         let calls = self.parcels(blocks, span).into_iter().map(|parcel| async move {
             let blocks = match parcel {

@@ -250,6 +250,7 @@ impl SpanReader {
         late: Option<BlockServiceId>,
     ) -> Result<Attempt> {
         let shared = &self.client.shared;
+        let _turn = shared.read_limit.turn().await;
         let (known, turn) = (shared.standing(), shared.turn());
         let standing = |service| if late == Some(service) { Standing::Slow } else { known(service) };
         let crowded = self.crowded(span, wanted, standing);

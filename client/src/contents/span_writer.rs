@@ -108,6 +108,7 @@ impl SpanWriter {
         encoded: &Encoded,
         mut unsent: Vec<WriteBlock>,
     ) -> Result<Vec<Bytes>> {
+        let _turn = self.shared.write_limit.turn().await;
         let (mut writing, mut look) = (FuturesUnordered::new(), pin!(sleep(LOOK_EVERY)));
         machine.silent(self.shared.silent_disks());
         let mut race = Race::new(&self.shared, encoded.layout);

@@ -37,6 +37,7 @@ impl SpanReader {
         let parts = CellPart::plan(span, range.clone(), shared.standing(), shared.turn());
         let mut read = Vec::new();
         for part in parts.ok_or_else(NeedsCells::default)? {
+            let _turn = shared.read_limit.turn().await;
             read.push(self.read_part(span, &part).await?);
         }
         Ok(read)
