@@ -8,6 +8,7 @@
 //!
 //! Each export has one janitor (`tenure`). All state is in the registry, so its successor continues with the same snapshots.
 
+mod owner;
 mod tenure;
 
 use std::collections::BTreeSet;
@@ -46,6 +47,8 @@ const BUCKET_AGE_MAX: Duration = Duration::from_secs(3600);
 struct OpenBucket {
     bucket: Bucket,
     opened: Instant,
+    /// The reign with which this janitor has marked it.
+    marked: Option<pb::Reign>,
 }
 
 impl OpenBucket {
@@ -53,7 +56,23 @@ impl OpenBucket {
         let address = export.bucket.parse().map_err(Unfinished::Other)?;
         let bucket = Bucket::open(address, &context.settings.cloud)
             .map_err(|error| Unfinished::Other(format!("the janitor: {error}")))?;
-        Ok(OpenBucket { bucket, opened: Instant::now() })
+        Ok(OpenBucket { bucket, opened: Instant::now(), marked: None })
+    }
+
+    async fn mark(&mut self, context: &Context, export: &pb::Export) -> Result<(), Unfinished> {
+        let map = context.map.get();
+        if self.marked.as_ref() != map.reigns.last() {
+            owner::mark(&self.bucket, export, &map.reigns).await?;
+            self.marked = map.reigns.last().copied();
+        }
+        Ok(())
+    }
+
+    /// Goes on marking it, since a round may take days.
+    async fn until_foreign(&mut self, context: &Context, export: &pb::Export) {
+        while !matches!(self.mark(context, export).await, Err(Unfinished::Foreign)) {
+            sleep(look_interval(context)).await;
+        }
     }
 }
 
@@ -68,7 +87,7 @@ enum Unfinished {
     )]
     Emptied { complete_at: u64 },
     #[error(
-        "it belongs to the cluster from which this one was copied; the bucket stays as it is. \
+        "it belongs to the cluster from which this one was copied, or to another image of it; the bucket stays as it is. \
          If that cluster has stopped permanently, repeat `eggsctl export add` here"
     )]
     Foreign,
@@ -194,8 +213,11 @@ async fn attend(
     }
     let kept = kept.filter(|kept| kept.opened.elapsed() < BUCKET_AGE_MAX);
     let was_kept = kept.is_some();
-    let outcome = match claim(context, &mut export, ours).await {
-        Ok(()) => round(context, export.clone(), kept).await,
+    let outcome = match claim(context, &mut export, ours, kept).await {
+        Ok(mut open) => tokio::select! {
+            ended = round(context, export.clone(), open.bucket.clone()) => ended.map(|()| open),
+            () = open.until_foreign(context, &export) => Err(Unfinished::Foreign),
+        },
         Err(refusal) => Err(refusal),
     };
     let mut pause = context.settings.export_interval;
@@ -219,15 +241,18 @@ async fn claim(
     context: &Context,
     export: &mut pb::Export,
     ours: Vec<pb::StoreBirthmark>,
-) -> Result<(), Unfinished> {
+    kept: Option<OpenBucket>,
+) -> Result<OpenBucket, Unfinished> {
     if is_foreign(export, &ours) {
         return Err(Unfinished::Foreign);
     }
+    let mut open = kept.map_or_else(|| OpenBucket::new(context, export), Ok)?;
+    open.mark(context, export).await?;
     if ours.iter().any(|mark| !export.owner.contains(mark)) {
         export.owner = ours;
         context.upkeep.report_export(export.clone()).await?;
     }
-    Ok(())
+    Ok(open)
 }
 
 async fn report_failure(context: &Context, export: pb::Export, why: &Unfinished) {
@@ -255,14 +280,9 @@ fn stores_outcomes(context: &Context) -> bool {
     context.map.get().level >= LEVEL_NEEDS
 }
 
-async fn round(
-    context: &Arc<Context>,
-    mut export: pb::Export,
-    kept: Option<OpenBucket>,
-) -> Result<OpenBucket, Unfinished> {
+async fn round(context: &Arc<Context>, mut export: pb::Export, bucket: Bucket) -> Result<(), Unfinished> {
     let directory = InodeId(export.directory);
     check_not_removed(context, directory).await?;
-    let open = kept.map_or_else(|| OpenBucket::new(context, &export), Ok)?;
     let mut instants = own_instants(context, &export).await?;
     let since = instants.contains(&export.complete_at).then_some(Time(export.complete_at));
     let at = match instants.last().filter(|&&last| last > export.complete_at) {
@@ -277,7 +297,7 @@ async fn round(
     }
     let trees =
         Trees::new(&context.client).observer(Watcher { context: Arc::clone(context), export: export.id });
-    let sent = trees.export_round(&mut export, (since, Time(at)), &open.bucket).await;
+    let sent = trees.export_round(&mut export, (since, Time(at)), &bucket).await;
     metrics::counter!("eggs_janitor_exported_bytes_total")
         .increment(sent.as_ref().unwrap_or_else(|failed| failed.summary()).copied.bytes);
     match &sent {
@@ -294,7 +314,7 @@ async fn round(
     for instant in instants {
         context.client.remove_snapshot(directory, &export.pin_name(instant)).await?;
     }
-    sent.map(|_| open).map_err(|failed| Unfinished::Files(failed.to_string()))
+    sent.map(drop).map_err(|failed| Unfinished::Files(failed.to_string()))
 }
 
 async fn check_not_removed(context: &Context, directory: InodeId) -> Result<RemovalState, Unfinished> {

@@ -41,6 +41,8 @@ pub mod pass;
 pub mod permission;
 pub mod policy;
 pub mod properties;
+#[doc(hidden)]
+pub mod reigns;
 pub mod retention;
 pub mod room;
 pub mod settings;

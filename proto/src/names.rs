@@ -12,6 +12,8 @@ pub const MOVER: &[u8] = b"-mover";
 pub const MOVER_KEY: &str = "alive";
 /// The directory that has the multipart uploads of S3.
 pub const UPLOADS: &str = ".eggs-uploads";
+/// An empty directory at the top of an export's bucket. Its marker says which copy of the cluster writes there.
+pub const EXPORT_OWNER: &str = ".eggs-export";
 /// An extended attribute of a bucket: its lifecycle rules.
 pub const LIFECYCLE: &str = "eggs.s3.lifecycle";
 /// An extended attribute of the directories that are or were above the prefix of such a rule.

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use eggs_proto::{pb, tiers};
+use eggs_proto::{pb, reigns, tiers};
 
 const HEADER: &str = "EggsFS owner 1";
 /// Birthmarks in the object. Those of the earliest hosts drop out.
@@ -37,8 +37,9 @@ pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -
     if owner.is_some() && !listed.iter().any(|mark| ours.contains(mark)) {
         return Ownership::Foreign;
     }
-    let noted = owner.unwrap_or_default().lines().find_map(reign);
-    if noted.is_some_and(|noted| !is_known(noted, reigns)) {
+    let noted =
+        owner.unwrap_or_default().lines().find_map(|line| reigns::parse(line.strip_prefix("reign ")?));
+    if noted.is_some_and(|noted| !reigns::is_known(noted, reigns)) {
         return Ownership::Foreign;
     }
     if ours.iter().all(|mark| listed.contains(mark)) && noted.as_ref() == reigns.last() {
@@ -46,21 +47,8 @@ pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -
     }
     let marks = ours.iter().chain(listed.iter().filter(|mark| !ours.contains(mark)));
     let mut lines = Vec::from_iter(marks.take(MARKS_MAX).map(|mark| format!("registry {mark:016x}\n")));
-    lines.extend(reigns.last().map(|reign| format!("reign {} {}\n", reign.began_at, reign.noted_at)));
+    lines.extend(reigns.last().map(|reign| format!("reign {}\n", reigns::text(*reign))));
     Ownership::Claim(format!("{HEADER}\n{}", lines.concat()))
-}
-
-fn reign(line: &str) -> Option<pb::Reign> {
-    let (began_at, noted_at) = line.strip_prefix("reign ")?.split_once(' ')?;
-    Some(pb::Reign { began_at: began_at.parse().ok()?, noted_at: noted_at.parse().ok()? })
-}
-
-/// A bucket that was away for long may have a reign that the registry has forgotten.
-fn is_known(noted: pb::Reign, reigns: &[pb::Reign]) -> bool {
-    let is_forgotten =
-        reigns.len() >= tiers::REIGNS_MAX && reigns.iter().all(|reign| noted.noted_at < reign.began_at);
-    is_forgotten
-        || reigns.iter().any(|reign| reign.began_at == noted.began_at && reign.noted_at >= noted.noted_at)
 }
 
 /// The object `conflict`, after two clusters have written one block. It stops both, because an image of a disk has the birthmarks too.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use eggs_client::{Listing, Metadata, SomeNames, View};
 use eggs_cloud::Listed;
 use eggs_proto::InodeId;
+use eggs_proto::names::EXPORT_OWNER;
 use eggs_s3_core::key;
 
 use super::Job;
@@ -130,8 +131,9 @@ impl End {
             Pages::Bucket(key, token) => {
                 let page =
                     job.bucket.list(key, token.take()).await.map_err(|error| job.failure(key, &error))?;
-                self.directories
-                    .extend(page.directories.into_iter().map(|name| (name.into(), InodeId::NULL)));
+                let directories =
+                    page.directories.into_iter().filter(|name| name != EXPORT_OWNER || !key.is_empty());
+                self.directories.extend(directories.map(|name| (name.into(), InodeId::NULL)));
                 for object in page.objects {
                     if object.name.is_empty() && object.size == 0 {
                         self.marker = Some(object);

@@ -231,3 +231,39 @@ fn an_export_that_loses_its_directory_deletes_nothing() {
     cloud.assert_has("mirror", "tree");
     up.stop();
 }
+
+/// An image has the same directories with older contents.
+#[test]
+fn an_older_image_leaves_the_bucket_alone_until_it_takes_the_export_over() {
+    let cloud = Cloud::start(Software::Minio);
+    let shell = |script: &str| {
+        let mut command = std::process::Command::new("sh");
+        eggs_tests::run(command.args(["-ec", script]).current_dir(cloud.path("")), b"", TOO_LONG).ok();
+    };
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    write(&cloud.path("tree/one"), "one");
+    write(&cloud.path("tree/two"), "two");
+    ctl.ok("sync tree eggs:/data");
+    ctl.ok("export add /data s3://eggs/mirror");
+    until_complete(&ctl);
+    up.stop();
+    shell("cp -a data image");
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    until_complete(&ctl);
+    up.stop();
+    shell(
+        r#"cd data; find . -type f | while read -r f; do [ -e "../image/$f" ] || rm "$f"; done; cp -a ../image/. ."#,
+    );
+
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    ctl.ok("rm /data/one");
+    until("the export is refused", TOO_LONG, || {
+        ctl.ok("export ls").text().contains("another image").then_some(())
+    });
+    assert_eq!(cloud.keys("mirror"), ["one", "two"]);
+    ctl.ok("export add /data s3://eggs/mirror");
+    until_complete(&ctl);
+    ctl.ok("sync s3://eggs/mirror eggs:/back");
+    assert_eq!(ctl.names("/back"), ["two"]);
+    up.stop();
+}

@@ -1,0 +1,40 @@
+//! Keeps an image of the cluster's machines out of an export's bucket. Unlike a copy, an image has the same birthmarks.
+//!
+//! The bucket has the latest [reign](eggs_proto::reigns) in the marker of a directory, which programs do not take for a file.
+
+use eggs_cloud::{Bucket, ErrorKind, Metadata};
+use eggs_proto::names::EXPORT_OWNER;
+use eggs_proto::{pb, reigns};
+
+use super::Unfinished;
+
+const REIGN: &str = "reign";
+
+/// Stores the last of `known` in the bucket, unless another cluster has been there. An export without an owner was just added or
+/// restored, and takes the bucket over.
+pub(super) async fn mark(
+    bucket: &Bucket,
+    export: &pb::Export,
+    known: &[pb::Reign],
+) -> Result<(), Unfinished> {
+    let Some(&last) = known.last() else { return Ok(()) };
+    let key = format!("{EXPORT_OWNER}/");
+    let found = unless_refused(bucket.head(&key).await)?;
+    let noted = found.and_then(|found| reigns::parse(found.metadata.get(REIGN)?));
+    if !export.owner.is_empty() && noted.is_some_and(|noted| !reigns::is_known(noted, known)) {
+        return Err(Unfinished::Foreign);
+    }
+    let metadata = Metadata::from([(REIGN.to_owned(), reigns::text(last))]);
+    unless_refused(bucket.put(&key, Vec::new(), &metadata).await)
+}
+
+/// If the server has no markers, or the credentials do not cover this one, the export goes without it.
+fn unless_refused<T: Default>(answer: eggs_cloud::Result<T>) -> Result<T, Unfinished> {
+    match answer {
+        Err(error) if error.may_concern_one_key() && error.kind() != ErrorKind::Away => {
+            tracing::warn!(%error, "an export cannot mark its bucket, so an image of the cluster could write there");
+            Ok(T::default())
+        }
+        answer => answer.map_err(|error| Unfinished::Other(error.to_string())),
+    }
+}
