@@ -325,6 +325,14 @@ pub fn to_snapshot(kept: &Kept) -> Option<SnapshotPolicy> {
     })
 }
 
+/// When a file expires. An age of whole days is rounded up to midnight UTC, as in S3.
+#[doc(hidden)]
+pub fn expires_at(modified_at: Time, age_ns: u64) -> Time {
+    const DAY_NS: u64 = 24 * 3600 * 1_000_000_000;
+    let unit = if age_ns > 0 && age_ns.is_multiple_of(DAY_NS) { DAY_NS } else { 1 };
+    Time(modified_at.0.saturating_add(age_ns).checked_next_multiple_of(unit).unwrap_or(u64::MAX))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

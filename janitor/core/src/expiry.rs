@@ -54,7 +54,7 @@ pub fn judge(entry: &pb::Entry, placed_at: Time, age_ns: u64, now: Time) -> Verd
     // The names of a file with hard links stay while it gets new versions.
     let written_at = Time(entry.created_at.max(file.created_at));
     let modified_at = written_at.max(placed_at).max(touched_at(Time(file.mtime), Time(file.changed_at)));
-    match Time(modified_at.0.saturating_add(age_ns)) {
+    match eggs_proto::retention::expires_at(modified_at, age_ns) {
         due_at if due_at <= now => Verdict::Due { expected: target },
         due_at => Verdict::Later(due_at),
     }

@@ -225,7 +225,7 @@ async fn expiration(bucket: &Bucket, key: &str, directory: &Directory, modified_
     let top = Box::pin(bucket.reach(&[], false)).await.ok().and_then(|top| top.metadata);
     let noted = Configuration::noted(&top.map(|top| top.xattrs).unwrap_or_default());
     let id = utf8_percent_encode(noted.expiring_rule(key, expire_ns).unwrap_or("expire"), ESCAPED);
-    let seconds = modified_at.0.saturating_add(expire_ns).div_ceil(1_000_000_000);
+    let seconds = eggs_proto::retention::expires_at(modified_at, expire_ns).0.div_ceil(1_000_000_000);
     let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds));
     Some(format!("expiry-date=\"{date}\", rule-id=\"{id}\""))
 }

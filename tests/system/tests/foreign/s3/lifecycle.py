@@ -92,7 +92,8 @@ def test_objects_say_when_they_expire(bucket, admin):
     put(admin, expire("one day", "tmp/", 1))
     for answer in (bucket.put("tmp/a/f"), bucket.head_object(Key="tmp/a/f")):
         date = re.fullmatch(r'expiry-date="(.+)", rule-id="one%20day"', answer["Expiration"])[1]
-        assert abs(parsedate_to_datetime(date).timestamp() - time.time() - DAY) < 600
+        due = parsedate_to_datetime(date).timestamp()
+        assert due % DAY == 0 and DAY - 600 < due - time.time() < 2 * DAY + 600
     assert "Expiration" not in bucket.put("other")
 
 
