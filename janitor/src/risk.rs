@@ -21,6 +21,8 @@ const LOOK: Duration = Duration::from_secs(1);
 const SETTLE: Duration = Duration::from_secs(5);
 /// While there are such files, they are counted again after this time, or after as long as the last count took, if they may have changed.
 const AGAIN: Duration = Duration::from_secs(10);
+/// While repair fills the links, each answer takes long.
+const SHARDS_IN_FLIGHT: usize = 8;
 
 pub(crate) async fn run(context: &Context) {
     let (mut seen, mut due) = (BTreeSet::new(), None::<Instant>);
@@ -51,11 +53,19 @@ pub(crate) async fn run(context: &Context) {
 /// Returns whether all shards were counted.
 async fn count(context: &Context, disks: &BTreeSet<BlockServiceId>) -> bool {
     let (before, mut found, mut is_whole) = (*context.at_risk.lock(), pb::FilesAtRisk::default(), true);
-    for shard in ShardId::all() {
+    let counts = stream::iter(ShardId::all()).map(|shard| async move {
+        let mut found = pb::FilesAtRisk::default();
+        let result = count_in(context, shard, disks, &mut found).await;
+        (shard, found, result)
+    });
+    let mut counts = counts.buffer_unordered(SHARDS_IN_FLIGHT);
+    while let Some((shard, of_shard, result)) = counts.next().await {
+        found.files += of_shard.files;
+        found.unreadable += of_shard.unreadable;
         if missing(&context.disks(), &context.empty()) != *disks {
             return false;
         }
-        if let Err(error) = count_in(context, shard, disks, &mut found).await {
+        if let Err(error) = result {
             tracing::debug!(%shard, %error, "files without redundancy are not counted in this shard");
             is_whole = false;
         }
@@ -92,7 +102,9 @@ async fn count_in(
                     found.unreadable += u64::from(left < 0);
                 }
             }
-            rest(began).await;
+            if !page.files.is_empty() {
+                rest(began).await;
+            }
             match page.files.last().filter(|_| page.more) {
                 Some(last) => after = InodeId(last.file),
                 None => break,
