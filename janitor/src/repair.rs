@@ -5,6 +5,7 @@
 //! the shares change. A disk is empty if a round of the first janitor finds nothing of any share on it, and no span that
 //! is being written there (JA-11).
 
+mod helping;
 pub(crate) mod scan;
 pub(crate) mod span;
 mod yielding;
@@ -104,6 +105,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
     let mut known: BTreeMap<BlockServiceId, Instant> = BTreeMap::new();
     let (mut no_room, mut lost) = (NoRoom::default(), LostSpans::default());
     let (mut pause, mut was_first) = (PAUSE, false);
+    let mut idle_since = None;
     loop {
         let (share, disks) = (context.share(), context.disks());
         let has_left = std::mem::replace(&mut was_first, share.is_first()) && !share.is_first();
@@ -132,6 +134,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
             pause = PAUSE;
             LostSpans::default().tell(context, &lost).await;
             lost = LostSpans::default();
+            idle_since = None;
             tokio::time::sleep(LOOK).await;
             continue;
         }
@@ -139,7 +142,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         let round = Round::new(context, share, disks, tallies, fresh, no_room);
         let before = finished(&context.map.get());
         let (nothing_on, found) = tokio::select! {
-            ended = round.go(&services) => ended,
+            ended = round.go_and_help(&services, &mut idle_since) => ended,
             never = round.yielding.watch(context) => match never {},
         };
         empty.retain(|id, _| !services.contains(id));
@@ -152,7 +155,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         let Progress { done, failed, lost: mut lost_now, .. } = progress;
         tallies = progress.tallies;
         no_room = std::mem::take(&mut *round.no_room.lock());
-        if found.is_err() || round.is_overtaken() {
+        if found.is_err() || round.is_overtaken() || progress.is_cut_short {
             lost_now.extend(&lost);
         }
         lost_now.tell(context, &lost).await;
@@ -213,6 +216,8 @@ struct Progress {
     lost: LostSpans,
     done: u64,
     failed: u64,
+    /// The queue was dropped for a new count.
+    is_cut_short: bool,
     /// Disks on which something is still being written.
     waiting: BTreeMap<BlockServiceId, String>,
 }
@@ -256,6 +261,22 @@ impl Round {
         })
     }
 
+    /// As [`Round::go`]. `idle_since` is the end of the first of the latest rounds that have repaired nothing.
+    async fn go_and_help(
+        self: &Arc<Self>,
+        services: &[BlockServiceId],
+        idle_since: &mut Option<Instant>,
+    ) -> (Vec<BlockServiceId>, Result<(), ClientError>) {
+        let (nothing_on, found) = self.go(services).await;
+        let had_work = self.progress.lock().done > 0;
+        if had_work || found.is_err() {
+            *idle_since = None;
+        } else if idle_since.get_or_insert_with(Instant::now).elapsed() >= helping::AFTER_IDLE {
+            self.help().await;
+        }
+        (nothing_on, found)
+    }
+
     /// Searches and repairs. Returns the disks on which nothing was found, and an error if something did not answer.
     async fn go(
         self: &Arc<Self>,
@@ -271,6 +292,7 @@ impl Round {
             found = self.find(services) => (found, false),
             () = &mut overtaken => ((Vec::new(), Ok(())), true),
         };
+        let search_took = self.began.elapsed();
         loop {
             if over {
                 *self.queue.lock() = Queue::default();
@@ -280,6 +302,10 @@ impl Round {
             tokio::select! {
                 ended = workers.join_next() => if ended.is_none() { break },
                 () = &mut overtaken, if !over => over = true,
+                () = tokio::time::sleep(LOOK), if !over => {
+                    over = self.should_recount(search_took);
+                    self.progress.lock().is_cut_short = over;
+                }
             }
         }
         let forget = std::mem::take(&mut *self.forget.lock());
@@ -472,7 +498,10 @@ impl Round {
                         if fixed.lost {
                             tally.not_done(found.saturating_sub(bytes), &Left::Lost);
                         } else {
-                            (tally.left, tally.done) = (tally.left.saturating_sub(1), tally.done + 1);
+                            // The span may have been purged, or repaired by its deputy.
+                            tally.bytes_left = tally.bytes_left.saturating_sub(found.saturating_sub(bytes));
+                            tally.left = tally.left.saturating_sub(1);
+                            tally.done += u64::from(!fixed.replaced.is_empty());
                             tally.redundancies.entry(redundancy).and_modify(|spans| *spans -= 1);
                         }
                     });

@@ -32,7 +32,7 @@
 //!   than the one it leaves. So every move leaves fewer pairs of blocks that share a domain, and rebalancing adds no pairs.
 //!   Or it moves to such a drive, without making a pair in a domain.
 //!   Spans that need repair, or have blocks that are away, do not move.
-//! - **JA-10** For any number of janitors, each span is in exactly one share. While shares change, work may wait or be done
+//! - **JA-10** For any number of janitors, each span is in exactly one share, and has one other janitor as its deputy. While shares change, work may wait or be done
 //!   twice, and nothing else.
 //! - **JA-11** A janitor calls a disk empty only if it has itself listed the disk's files of all shares in all shards, and
 //!   none of them needs the disk.

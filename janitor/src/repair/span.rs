@@ -221,6 +221,7 @@ async fn replace(
                     tracing::debug!(%error, "copies not abandoned; their deadline will");
                 }
                 match failed {
+                    Failed::Span(_) if attempt < TRIES && has_changed(context, key, &span).await => {}
                     Failed::Block(service, why) if attempt < TRIES => {
                         tracing::warn!(file = %key.file, block_service = %BlockServiceId(service), why, "copy not written; placing it elsewhere");
                         avoid.insert(service);
@@ -238,6 +239,12 @@ async fn replace(
         }
     }
     Ok(Fixed::default())
+}
+
+/// Whether another janitor has been quicker.
+async fn has_changed(context: &Context, key: SpanKey, span: &Span) -> bool {
+    let now = context.upkeep.span_of(key.file, key.offset).await;
+    now.is_ok_and(|now| now.is_none_or(|now| now.blocks != span.blocks))
 }
 
 /// A span that its disks have lost goes on with its copy in a bucket, and a bad copy is dropped. Returns the blocks that the span has lost so.

@@ -237,6 +237,8 @@ sections! {
             "Bytes that compaction has copied to empty segments";
     }
     "Repair and checks: eggs-janitor" {
+        Counter "eggs_janitor_helped_blocks_total" [] "blocks":
+            "Blocks that a janitor has repaired for a slower one";
         Counter "eggs_janitor_repaired_blocks_total" [] "blocks":
             "Blocks that were written again on another disk, to repair, to empty a disk, to balance or to spread";
         Counter "eggs_janitor_repaired_bytes_total" [] "bytes":

@@ -219,8 +219,8 @@ fn all_janitors_move_blocks_to_a_new_empty_host() {
     cluster.assert_files_read();
 }
 
-#[test]
-fn the_share_of_a_janitor_that_hangs_is_repaired_before_the_disks_are_called_empty() {
+/// One of three janitors repairs a third of 1 MB a second.
+fn losing_a_host_with_a_slow_janitor() -> Cluster {
     let mut cluster = Cluster::start(3, 90, 1 << 20);
     cluster.prepare_to_lose("blockd-b");
     cluster.janitors = &JANITORS[..2];
@@ -229,9 +229,22 @@ fn the_share_of_a_janitor_that_hangs_is_repaired_before_the_disks_are_called_emp
     cluster.janitors = &["janitor-slow"];
     cluster.until_shared_by(3);
     cluster.lose("blockd-b");
-    // At a third of 1 MB a second, the others have long finished, and no disk is waited for because it was given up a moment ago.
+    cluster
+}
+
+#[test]
+fn deputies_repair_the_share_of_a_slow_janitor() {
+    let mut cluster = losing_a_host_with_a_slow_janitor();
+    cluster.until_empty("blockd-b", 2 * TOO_LONG);
+    cluster.janitors = &JANITORS[..2];
+    assert!(cluster.counters("eggs_janitor_helped_blocks_total").iter().sum::<u64>() > 0);
+}
+
+#[test]
+fn the_share_of_a_janitor_that_hangs_is_repaired_before_the_disks_are_called_empty() {
+    let mut cluster = losing_a_host_with_a_slow_janitor();
     until("the slow one has done a part of its share", TOO_LONG, || {
-        (cluster.counters("eggs_janitor_repaired_bytes_total")[0] > 6_000_000).then_some(())
+        (cluster.counters("eggs_janitor_repaired_bytes_total")[0] > 0).then_some(())
     });
     let is_empty = |disk: &Value| disk["emptying"] == "empty";
     assert!(!cluster.disks_of("blockd-b").iter().all(is_empty), "JA-11");
