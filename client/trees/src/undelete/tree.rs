@@ -151,7 +151,20 @@ impl UndeleteTree {
             return Ok(false);
         }
         let policies = self.run.client().versioned_elsewhere(death, node.directory, node.name()).await;
-        Ok(policies.about(&node.path)?.is_some())
+        Ok(policies.about(&node.path)?.is_some()
+            || self.would_be_twin(death, node).await.about(&node.path)?)
+    }
+
+    /// Whether a newer version of the file keeps its name. Both would have one identity, by which mounts know inode numbers and locks.
+    async fn would_be_twin(&self, death: &Death, node: &Node) -> eggs_client::Result<bool> {
+        if death.directory == node.directory && death.name == node.name() {
+            return Ok(false);
+        }
+        let client = self.run.client();
+        match client.names_in(death.directory, "")?.lookup(&death.name).await {
+            Err(error) if error.refusal().is_some() => Ok(false),
+            living => Ok(living?.metadata.identity == client.stat_inode(death.target).await?.identity),
+        }
     }
 
     /// Gives the path a copy of a deleted file, which stays a version of its own key. Returns the copy.
