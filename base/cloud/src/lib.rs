@@ -10,6 +10,7 @@ mod address;
 mod bucket;
 mod description;
 mod error;
+mod extras;
 mod listing;
 mod profile;
 mod raw;

@@ -170,7 +170,7 @@ impl Bucket {
         }
     }
 
-    async fn has_old_version(&self, prefix: &str) -> Result<bool> {
+    pub(crate) async fn has_old_version(&self, prefix: &str) -> Result<bool> {
         let listing = match self.address.provider {
             Provider::Azure => "restype=container&comp=list&include=versions",
             Provider::Google => "versions=true",

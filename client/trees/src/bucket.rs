@@ -56,7 +56,11 @@ impl Trees {
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
             let job = Job::new(self, source, Direction::Fetch, options);
-            job.finish(fetch::run(&job, destination).await)
+            let fetched = async {
+                fetch::run(&job, destination).await?;
+                fetch::report_extras(&job).await
+            };
+            job.finish(fetched.await)
         })
     }
 

@@ -53,6 +53,17 @@ struct Node {
     below: TreePath,
 }
 
+/// Names what only the bucket has. A run that has copied nothing asks for no more than the listing.
+pub(super) async fn report_extras(job: &Job) -> Result {
+    let has_copied = job.summary.lock().copied.files > 0;
+    let extras = if has_copied { job.bucket.extras().await } else { Vec::new() };
+    if extras.is_empty() {
+        return Ok(());
+    }
+    let why = format!("not copied: {}", extras.join(", "));
+    job.run.report(crate::Event::Skipped(&Error::refused(job.bucket.address(), why)))
+}
+
 pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
     let (client, address) = (job.run.client(), job.bucket.address());
     if !job.options.at.is_unset() {

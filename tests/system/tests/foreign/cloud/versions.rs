@@ -90,3 +90,23 @@ fn a_bucket_with_a_default_retention_takes_objects_and_parts() {
     assert_eq!(refusals[1], 0, "an export remembers the refusals of earlier rounds");
     up.stop();
 }
+
+#[test]
+fn an_import_names_what_stays_behind() {
+    let cloud = Cloud::start(Software::Minio);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    mc(&cloud, "version enable server/eggs");
+    mc(&cloud, "ilm rule add --expire-days 9 server/eggs");
+    mc(&cloud, "anonymous set download server/eggs");
+    for contents in ["old", "newer"] {
+        write(&cloud.path("file"), contents);
+        mc(&cloud, &format!("cp {} server/eggs/file", cloud.path("file").display()));
+    }
+    let moved = ctl.run(["sync", "s3://eggs", "eggs:/eggs"]).code(0).stderr;
+    assert!(
+        moved.contains("not copied: old versions, versioning, lifecycle rules, the access policy\n"),
+        "{moved}"
+    );
+    assert_eq!(ctl.ok("cat /eggs/file").text(), "newer");
+    up.stop();
+}

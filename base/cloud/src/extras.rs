@@ -1,0 +1,48 @@
+//! What a bucket of S3 has beside its present objects, so that a copy can say what stays behind.
+
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+
+use crate::{Bucket, Provider};
+
+/// A copy does not depend on the answers.
+const ASKED_FOR: Duration = Duration::from_secs(5);
+
+/// A query, what its answer has if the bucket has the setting, and the setting's name for people.
+const SETTINGS: [(&str, &str, &str); 8] = [
+    ("versioning", "<Status>", VERSIONING),
+    ("object-lock", "<ObjectLockEnabled>", "object locks"),
+    ("lifecycle", "<Rule>", "lifecycle rules"),
+    ("policy", "\"Statement\"", "the access policy"),
+    ("cors", "<CORSRule>", "CORS rules"),
+    ("notification", "<Event>", "notifications"),
+    ("replication", "<Rule>", "replication"),
+    ("encryption", "<SSEAlgorithm>", "encryption"),
+];
+const VERSIONING: &str = "versioning";
+
+impl Bucket {
+    /// Names the old versions and settings that the bucket has, as far as the key may read them.
+    #[doc(hidden)]
+    pub fn extras(&self) -> BoxFuture<'_, Vec<&'static str>> {
+        Box::pin(async move {
+            if self.address.provider != Provider::S3 {
+                return Vec::new();
+            }
+            let asked = SETTINGS.map(|(query, mark, name)| async move {
+                let answer = tokio::time::timeout(ASKED_FOR, self.ask(None, query, &[])).await.ok()?.ok()?;
+                String::from_utf8_lossy(&answer).contains(mark).then_some(name)
+            });
+            let mut found = Vec::from_iter(join_all(asked).await.into_iter().flatten());
+            if found.contains(&VERSIONING) {
+                match tokio::time::timeout(ASKED_FOR, self.has_old_version(&self.address.key(""))).await {
+                    Ok(Ok(false)) => {}
+                    Ok(Ok(true)) => found.insert(0, "old versions"),
+                    _ => found.insert(0, "any old versions"),
+                }
+            }
+            found
+        })
+    }
+}
