@@ -1,6 +1,6 @@
 //! Finds the endpoint and the credentials for a provider: in the environment, and for S3 also in a profile.
 //!
-//! The default profile counts only if nothing else says who the caller is. Its endpoint and region belong to its own keys.
+//! The default profile counts unless the environment has both keys and an endpoint.
 
 use crate::profile::{Profile, expand_home};
 use crate::settings::{Environment, unusable};
@@ -87,6 +87,12 @@ impl Access {
             }
             return Err(unusable(message));
         }
+        if access.url.is_none() && profile.is_missing() {
+            return Err(unusable(format!(
+                "AWS_PROFILE names the profile '{}', which ~/.aws does not have",
+                profile.name()
+            )));
+        }
         Ok(access)
     }
 
@@ -100,6 +106,8 @@ impl Access {
         let profile = match environment("AWS_PROFILE").or_else(|| environment("AWS_DEFAULT_PROFILE")) {
             Some(name) => Profile::read(&name, environment)?,
             None if lacks_keys => Profile::read("default", environment)?,
+            // A daemon may not be allowed to read its home.
+            None if needs_keys && self.url.is_none() => Profile::default_config(environment),
             None => Profile::default(),
         };
         let get = |setting: &str, check: Check| {
@@ -151,4 +159,29 @@ fn read_issuers(path: &str) -> Result<Vec<reqwest::Certificate>> {
     let pem = std::fs::read(path).map_err(|error| refusal(format!("cannot be read: {error}")))?;
     let issuers = reqwest::Certificate::from_pem_bundle(&pem).ok().filter(|issuers| !issuers.is_empty());
     issuers.ok_or_else(|| refusal("has no certificates in PEM".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_in_the_environment_keep_the_endpoint_of_the_default_profile() {
+        let config = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&config, "[default]\nendpoint_url = http://private\nregion = lab\nsso_session = s\n")
+            .unwrap();
+        let environment = |name: &str| match name {
+            "AWS_CONFIG_FILE" => Some(config.path().display().to_string()),
+            "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" => Some("exported".to_owned()),
+            _ => None,
+        };
+        let mistyped =
+            |name: &str| environment(name).or((name == "AWS_PROFILE").then(|| "defualt".to_owned()));
+        assert!(Access::find(Provider::S3, &Settings::default(), &mistyped).is_err());
+        let access = Access::find(Provider::S3, &Settings::default(), &environment).unwrap();
+        assert_eq!(
+            [access.url, access.region, access.id].map(Option::unwrap),
+            ["http://private", "lab", "exported"]
+        );
+    }
 }

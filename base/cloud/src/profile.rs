@@ -26,6 +26,12 @@ impl Profile {
         Ok(Profile::parse(name, &config, &credentials))
     }
 
+    /// The default profile without the file of credentials. It is empty if it cannot be read.
+    pub fn default_config(environment: Environment<'_>) -> Profile {
+        let config = read_file("AWS_CONFIG_FILE", "~/.aws/config", environment).unwrap_or_default();
+        Profile::parse("default", &config, "")
+    }
+
     fn parse(name: &str, config: &str, credentials: &str) -> Profile {
         let mut settings = if name == "default" { section(config, name) } else { Section::new() };
         settings.extend(section(config, &format!("profile {name}")));
@@ -44,6 +50,11 @@ impl Profile {
 
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Whether its name was probably mistyped.
+    pub fn is_missing(&self) -> bool {
+        self.settings.is_empty() && !["", "default"].contains(&self.name())
     }
 
     pub fn get(&self, setting: &str) -> Option<String> {
