@@ -47,7 +47,7 @@ impl Origins {
     /// Adds the headers of CORS to any answer, also to an error.
     pub fn share(&self, page: Option<&Page>, headers: &mut HeaderMap) {
         if let Some(page) = page {
-            page.share(headers);
+            page.share(self, headers);
         }
         // Also without an origin, or a cache would give a page the answer that lacks the headers.
         if !self.0.is_empty() {
@@ -101,7 +101,7 @@ impl Page {
         Ok(())
     }
 
-    fn share(&self, headers: &mut HeaderMap) {
+    fn share(&self, listed: &Origins, headers: &mut HeaderMap) {
         let exposed = match self.sharing.get().unwrap_or(&Sharing::Everything) {
             Sharing::Nothing => return,
             Sharing::Everything => "ETag, *".to_owned(),
@@ -110,6 +110,10 @@ impl Page {
                 Vec::from_iter(rule.exposed.iter().map(String::as_str).chain(["ETag"])).join(", ")
             }
         };
+        let mut named = listed.0.iter().filter(|pattern| *pattern != "*");
+        if named.any(|pattern| cors::is_listed(std::slice::from_ref(pattern), &self.origin)) {
+            set(headers, header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true");
+        }
         set(headers, header::ACCESS_CONTROL_ALLOW_ORIGIN, &self.origin);
         set(headers, header::ACCESS_CONTROL_EXPOSE_HEADERS, &exposed);
     }

@@ -177,13 +177,14 @@ impl KeyAdd {
         }
         let keep = policies.retention.and_then(|retention| retention.kept?.keep_ns);
         if keep != Some(0) && !self.read_only {
-            let keep = keep
-                .filter(|&keep| keep != eggs_proto::retention::ALL_TIME)
-                .map_or("good".to_owned(), |keep| {
-                    times::duration_text(std::time::Duration::from_nanos(keep))
-                });
+            let keep = match keep {
+                // A new cluster gets its first policy within seconds.
+                None => "in history".to_owned(),
+                Some(eggs_proto::retention::ALL_TIME) => "for good".to_owned(),
+                Some(keep) => format!("for {}", times::duration_text(std::time::Duration::from_nanos(keep))),
+            };
             out.remark(format_args!(
-                "deleted and replaced objects are kept for {keep}, and take space; `eggsctl policy set PATH keep=…` changes that"
+                "deleted and replaced objects are kept {keep}, and take space; `eggsctl policy set PATH keep=…` changes that"
             ));
         }
         Ok(())

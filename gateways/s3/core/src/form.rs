@@ -61,10 +61,12 @@ pub enum Success<'a> {
 
 impl Form {
     fn add(&mut self, name: String, value: &str) -> Result<()> {
-        if self.fields.contains_key(&name) && !name.starts_with(IGNORED) {
-            refuse!(InvalidArgument, "the field {name:?} is repeated");
+        match self.fields.get_mut(&name) {
+            None => drop(self.fields.insert(name, value.to_owned())),
+            Some(_) if name == "key" => refuse!(InvalidArgument, "the field {name:?} is repeated"),
+            // The policy sees them together, as in S3.
+            Some(values) => values.extend([",", value]),
         }
-        self.fields.insert(name, value.to_owned());
         Ok(())
     }
 

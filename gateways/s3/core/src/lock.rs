@@ -14,6 +14,8 @@ const GOVERNANCE: &str = "GOVERNANCE";
 const SECOND_NS: u64 = 1_000_000_000;
 const DAY_NS: u64 = 24 * 3600 * SECOND_NS;
 const YEAR_DAYS: u64 = 365;
+/// Whole years that were given in days last this much longer. So they are read back as days, and Terraform sees no change.
+const IN_DAYS_NS: u64 = 1_000_000_000;
 /// Of a default retention, as in S3.
 const DAYS_MAX: u64 = 100 * YEAR_DAYS;
 /// In the year 2262. Later times cannot be printed.
@@ -127,13 +129,15 @@ impl Period {
         let number = |count: u64| i32::try_from(count).unwrap_or(i32::MAX);
         match days {
             0 => None,
+            2.. if lasts_ns % (YEAR_DAYS * DAY_NS) == IN_DAYS_NS => Some(Period::Days(number(days - 1))),
             _ if days.is_multiple_of(YEAR_DAYS) => Some(Period::Years(number(days / YEAR_DAYS))),
             _ => Some(Period::Days(number(days))),
         }
     }
 
     pub fn lasts_ns(self) -> u64 {
-        self.days().saturating_mul(DAY_NS)
+        let is_like_years = matches!(self, Period::Days(_)) && self.days().is_multiple_of(YEAR_DAYS);
+        self.days().saturating_mul(DAY_NS).saturating_add(if is_like_years { IN_DAYS_NS } else { 0 })
     }
 
     fn days(self) -> u64 {
@@ -252,7 +256,15 @@ mod tests {
     #[test]
     fn a_default_retention_is_shown_as_it_was_set() {
         let parse = |days, years| Period::parse(Some(COMPLIANCE), days, years);
-        for period in [parse(Some(30), None), parse(None, Some(100))].map(Result::unwrap) {
+        for period in [
+            parse(Some(30), None),
+            parse(Some(365), None),
+            parse(Some(366), None),
+            parse(None, Some(1)),
+            parse(None, Some(100)),
+        ]
+        .map(Result::unwrap)
+        {
             assert_eq!(Period::of(period.lasts_ns()), Some(period));
         }
         assert_eq!([0, 1].map(Period::of), [None, Some(Period::Days(1))]);

@@ -34,9 +34,30 @@ struct Document {
     conditions: Vec<Value>,
 }
 
+/// Rewrites what S3 takes beyond JSON: a comma before a closing bracket, and the escapes `\$` and `\v`.
+fn strict(mut policy: &[u8]) -> Vec<u8> {
+    let mut json = Vec::with_capacity(policy.len());
+    let mut is_in_text = false;
+    loop {
+        let (written, taken): (&[u8], usize) = match policy {
+            [] => return json,
+            [b'\\', b'$', ..] => (b"$", 2),
+            [b'\\', b'v', ..] => (br"\u000b", 2),
+            [b'\\', _, ..] => (&policy[..2], 2),
+            [b',', rest @ ..] if !is_in_text && matches!(rest.trim_ascii_start(), [b']' | b'}', ..]) => {
+                (b"", 1)
+            }
+            _ => (&policy[..1], 1),
+        };
+        is_in_text ^= written == b"\"";
+        json.extend(written);
+        policy = &policy[taken..];
+    }
+}
+
 impl Policy {
     pub fn parse(json: &[u8]) -> Result<Policy> {
-        let document: Document = match serde_json::from_slice(json) {
+        let document: Document = match serde_json::from_slice(&strict(json)) {
             Ok(document) => document,
             Err(error) => refuse!(InvalidPolicyDocument, "the policy is not valid: {error}"),
         };
@@ -132,6 +153,11 @@ mod tests {
             format!(r#"{{"expiration": "1970-01-01T00:01:00.000Z", "conditions": [{conditions}]}}"#)
                 .as_bytes(),
         )
+    }
+
+    #[test]
+    fn what_s3_takes_beyond_json_is_rewritten() {
+        assert_eq!(strict(br#"{"a\",]": ["\$\\$\v", ],}"#), br#"{"a\",]": ["$\\$\u000b" ]}"#);
     }
 
     /// S3-1.
