@@ -47,7 +47,8 @@ diff -ru manifests "$scratch/manifests" || fail "manifests/ is out of date: run 
 if grep -rE '^(data|stringData):' manifests; then fail "a secret must not be checked in"; fi
 
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' ../../Cargo.toml)
-for place in "^version: $version$:chart/Chart.yaml" "^appVersion: $version$:chart/Chart.yaml" "eggsfs:$version}:../container/compose.yaml"; do
+for place in "eggsfs:$version}:../container/s3.yaml" \
+    "^version: $version$:chart/Chart.yaml" "^appVersion: $version$:chart/Chart.yaml" "eggsfs:$version}:../container/compose.yaml"; do
     grep -q "${place%:*}" "${place##*:}" || fail "${place##*:} does not have the version $version"
 done
 
@@ -69,4 +70,5 @@ kubernetes-validate --strict --quiet --no-warn -k 1.30 manifests/policy.yaml
 python3 -B -m unittest discover --quiet checks
 
 docker-compose --file ../container/compose.yaml config --quiet
+EGGS_S3_ACCESS_KEY=a EGGS_S3_SECRET_KEY=b docker-compose --file ../container/s3.yaml config --quiet
 hadolint ../container/Dockerfile

@@ -81,6 +81,9 @@ pub struct Settings {
     /// Refuse lists to unsigned requests, so that they need the key of a public object to read it
     #[arg(long = "s3-anonymous-no-list")]
     pub(crate) anonymous_no_list: bool,
+
+    #[command(flatten)]
+    pub(crate) root_key: Box<crate::root_key::RootKeyArgs>,
 }
 
 impl Settings {
@@ -100,6 +103,7 @@ impl Settings {
                 flags.extend([flag.into(), std::path::absolute(file)?.into()]);
             }
         }
+        flags.extend(self.root_key.to_flags()?);
         Ok(flags)
     }
 }

@@ -19,6 +19,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::error::InS3 as _;
+use crate::root_key::Installed;
+use crate::signature::Signer;
 
 /// The id that stands for unsigned requests.
 pub const ANONYMOUS: &str = "";
@@ -75,6 +77,7 @@ type Locked = tokio::sync::OwnedMutexGuard<Known>;
 #[derive(Debug, Clone)]
 pub struct Callers {
     gateway: Client,
+    root_key: Option<Arc<Installed>>,
     /// With each is the time of its last use.
     known: Arc<Mutex<BTreeMap<String, (Slot, Instant)>>>,
     lookups: Arc<Semaphore>,
@@ -106,8 +109,33 @@ async fn rooted_at(client: &Client, key: &AccessKey) -> S3Result<Time> {
 }
 
 impl Callers {
-    pub fn new(gateway: Client) -> Callers {
-        Callers { gateway, known: Arc::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+    pub fn new(gateway: Client, root_key: Option<Installed>) -> Callers {
+        Callers {
+            gateway,
+            root_key: root_key.map(Arc::new),
+            known: Arc::default(),
+            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+        }
+    }
+
+    fn root_key(&self, id: &str) -> Option<&Installed> {
+        self.root_key.as_deref().filter(|root| root.key.id == id)
+    }
+
+    /// The key of the cluster that stands for the one of a verified signature.
+    pub fn signer(&self, id: &str) -> Signer {
+        Signer(self.root_key(id).map_or(id, |root| &root.stored_id).to_owned())
+    }
+
+    /// Whether the registry answers, and still has the root key.
+    pub async fn is_ready(&self) -> bool {
+        let asked = async {
+            let _place = self.lookups.acquire().await;
+            self.gateway
+                .open_access_key(self.root_key.as_ref().map_or(ANONYMOUS, |root| &root.stored_id))
+                .await
+        };
+        matches!(timeout(REGISTRY_TIMEOUT, asked).await, Ok(Ok(key)) if key.is_some() || self.root_key.is_none())
     }
 
     /// The caller with this key, as the registry knew it at most `age_max` ago.
@@ -240,6 +268,9 @@ impl KeyInUse {
 #[async_trait::async_trait]
 impl S3Auth for Callers {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
+        if let Some(root) = self.root_key(id) {
+            return Ok(root.key.secret.clone());
+        }
         if !eggs_proto::names::access_key_id(id) {
             return Err(s3_error!(InvalidAccessKeyId, "the cluster has no such access key"));
         }

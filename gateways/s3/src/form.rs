@@ -109,7 +109,7 @@ async fn authorize(form: &Form, callers: &Callers) -> S3Result<(Signer, RangeInc
     let policy = Policy::parse(&json).s3()?;
     policy.check(form, SystemTime::now()).s3()?;
     let (least, most) = policy.sizes.into_inner();
-    Ok((Signer(signature.key_id.to_owned()), least..=most.min(BODY_BYTES_MAX)))
+    Ok((callers.signer(signature.key_id), least..=most.min(BODY_BYTES_MAX)))
 }
 
 fn is_right(signature: &Signature<'_>, secret: &str) -> bool {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use eggs_client::Client;
 use eggs_s3_core::chunks::Chunks;
 use eggs_s3_core::guard::{self, Head, Operation, Signing};
 use eggs_s3_core::key;
@@ -50,8 +49,7 @@ pub struct Handler {
 }
 
 impl Handler {
-    pub fn new(gateway: Client, settings: &Settings) -> Handler {
-        let callers = Callers::new(gateway);
+    pub fn new(callers: Callers, settings: &Settings) -> Handler {
         let budget = Budget::new(settings.memory, WAIT_MAX).with_gauge("eggs_s3_memory_bytes");
         let domains = Domains(settings.domains.as_slice().into());
         let origins = Origins(settings.cors_origins.as_slice().into());
@@ -78,6 +76,10 @@ impl Handler {
             let _ = exchange.operation.set("Preflight");
             return cors::preflight(exchange.page.as_ref(), &parts.headers);
         }
+        if let Some(health) = self.health(&parts).await {
+            let _ = exchange.operation.set("Health");
+            return health;
+        }
         let address = Address::of(&parts, &self.domains, self.has_tls)?;
         parts.extensions.insert(address.clone());
         parts.extensions.insert(Arc::clone(exchange));
@@ -87,6 +89,23 @@ impl Handler {
             return Box::pin(self.upload_form(parts, body, &address, exchange)).await;
         }
         self.verify_and_run(guard(parts, body, exchange)?, &address).await
+    }
+
+    /// Answers the health checks of MinIO, which compose files have already. `None`: the request is not one.
+    async fn health(&self, parts: &Parts) -> Option<S3Result<Response<Body>>> {
+        let check = parts.uri.path().strip_prefix("/minio/health/")?;
+        let is_signed = parts.uri.query().is_some_and(|query| query.contains("Signature="))
+            || parts.headers.contains_key("authorization");
+        if is_signed || !matches!(parts.method, Method::GET | Method::HEAD) {
+            return None;
+        }
+        let is_well = match check {
+            "live" => true,
+            "ready" | "cluster" => self.callers.is_ready().await,
+            _ => return None,
+        };
+        let answer = is_well.then(|| Response::new(Body::empty()));
+        Some(answer.ok_or_else(|| s3_error!(ServiceUnavailable, "the cluster does not answer")))
     }
 
     async fn upload_form(
@@ -107,6 +126,9 @@ impl Handler {
             Verdict::Verified(request) => request.into_parts(),
             Verdict::Refused(response) => return Ok(response),
         };
+        if let Some(Signer(id)) = parts.extensions.remove() {
+            parts.extensions.insert(self.callers.signer(&id));
+        }
         if parts.extensions.get().is_some_and(|query| rewrite::has_xml(&parts, query)) {
             // A caller without rights must not take memory (S3-5).
             let Signer(id) = parts.extensions.get().ok_or_else(|| s3_error!(AccessDenied))?;

@@ -41,6 +41,7 @@ mod handler;
 mod operations;
 mod public;
 mod rewrite;
+mod root_key;
 mod server;
 mod signature;
 mod sums;

@@ -20,6 +20,9 @@ fn main() -> ExitCode {
 async fn serve(args: GatewayArgs, stop: CancellationToken) -> anyhow::Result<()> {
     let gateway = Gateway::bind(args.common.listen, &args.settings).await?;
     let builder = match (&args.login_file, &args.secret_file) {
+        (Some(_), _) if gateway.has_root_key() => {
+            anyhow::bail!("--s3-access-key needs --secret-file instead of a login")
+        }
         // The login wins, because hosts often have `EGGS_SECRET_FILE` set for other programs.
         (Some(file), _) => {
             let mut login = Login::load(file)?;

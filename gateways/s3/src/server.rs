@@ -24,8 +24,9 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, rustls};
 
 use crate::args::Settings;
-use crate::callers::ANONYMOUS;
+use crate::callers::{ANONYMOUS, Callers};
 use crate::handler::Handler;
+use crate::root_key::{Installed, RootKey};
 
 /// Further connections wait in the queue of the kernel.
 const CONNECTIONS_MAX: usize = 1024;
@@ -50,6 +51,8 @@ pub enum StartError {
     Plain(SocketAddr),
     #[error("{0}")]
     Certificate(String),
+    #[error("{0}")]
+    RootKey(String),
 }
 
 /// A gateway that has its port.
@@ -59,10 +62,12 @@ pub struct Gateway {
     address: SocketAddr,
     tls: Option<Arc<rustls::ServerConfig>>,
     settings: Settings,
+    root_key: Option<RootKey>,
 }
 
 impl Gateway {
     pub async fn bind(address: SocketAddr, settings: &Settings) -> Result<Gateway, StartError> {
+        let root_key = settings.root_key.read().map_err(StartError::RootKey)?;
         let tls = match settings.tls_certificate.as_ref().zip(settings.tls_key.as_ref()) {
             Some((chain, key)) => Some(
                 BrowserCertificate::of_files(chain, key).and_then(tls).map_err(StartError::Certificate)?,
@@ -72,7 +77,7 @@ impl Gateway {
         };
         let listener = server::bind(address).await?;
         let address = listener.local_addr().map_err(|source| BindError { address, source })?;
-        Ok(Gateway { listener, address, tls, settings: settings.clone() })
+        Ok(Gateway { listener, address, tls, settings: settings.clone(), root_key })
     }
 
     /// For a program whose gateway is optional.
@@ -80,6 +85,11 @@ impl Gateway {
         address: Option<SocketAddr>,
         settings: &Settings,
     ) -> Result<Option<Gateway>, StartError> {
+        if address.is_none() && settings.root_key.read().is_ok_and(|key| key.is_some()) {
+            return Err(StartError::RootKey(
+                "an access key for S3 is set, but S3 is off: add --s3".to_owned(),
+            ));
+        }
         OptionFuture::from(address.map(|address| Gateway::bind(address, settings))).await.transpose()
     }
 
@@ -104,6 +114,11 @@ impl Gateway {
         self.address
     }
 
+    /// Whether its settings have an access key. Then it needs the cluster secret.
+    pub fn has_root_key(&self) -> bool {
+        self.root_key.is_some()
+    }
+
     /// `http` or `https`.
     pub fn scheme(&self) -> &'static str {
         if self.tls.is_some() { "https" } else { "http" }
@@ -113,7 +128,9 @@ impl Gateway {
     /// access keys.
     pub fn serve(self, client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let handler = Arc::new(Handler::new(client, &self.settings));
+            let installing = OptionFuture::from(self.root_key.as_ref().map(|key| install(key, &client)));
+            let Some(root_key) = stop.run_until_cancelled(Box::pin(installing)).await else { return };
+            let handler = Arc::new(Handler::new(Callers::new(client, root_key), &self.settings));
             let mut connections = JoinSet::new();
             let mut sweeps = tokio::time::interval(SILENCE_MAX);
             loop {
@@ -131,6 +148,17 @@ impl Gateway {
             drop(self.listener);
             let _ = timeout(STOP_TIMEOUT, connections.join_all()).await;
         })
+    }
+}
+
+/// Requests wait at the port meanwhile, so the first one finds its bucket.
+async fn install(key: &RootKey, client: &Client) -> Installed {
+    loop {
+        match key.install(client).await {
+            Ok(installed) => return installed,
+            Err(error) => tracing::warn!(%error, "cannot add the access key yet"),
+        }
+        sleep(10 * RETRY_PAUSE).await;
     }
 }
 

@@ -13,6 +13,7 @@ mod doors;
 mod guard;
 mod model;
 mod programs;
+mod root_key;
 mod sdk;
 mod suites;
 

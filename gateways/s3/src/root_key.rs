@@ -1,0 +1,128 @@
+//! An access key and first buckets from the gateway's settings, so that a container needs no script.
+//!
+//! The cluster stores no secret that people have chosen. The gateway checks signatures with it, and then acts with an ordinary key of
+//! the user [`USER`]. So a start with another secret ends the former one.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use eggs_client::{Client, NewAccessKey, UserRole};
+use eggs_proto::InodeId;
+use s3s::auth::SecretKey;
+
+const USER: &str = "s3-root";
+/// No flag has the secret, because all users can read a command line.
+const SECRET_VARIABLE: &str = "EGGS_S3_SECRET_KEY";
+const SECRET_BYTES_MIN: usize = 8;
+const ID_BYTES_MAX: usize = 128;
+
+#[derive(Debug, Clone, Args)]
+pub struct RootKeyArgs {
+    /// An access key of your choice, with all rights in all buckets. Its secret is in the variable EGGS_S3_SECRET_KEY, or in a file
+    #[arg(long, env = "EGGS_S3_ACCESS_KEY", hide_env_values = true, value_name = "ID")]
+    s3_access_key: Option<String>,
+    /// A file that has this key
+    #[arg(long, env = "EGGS_S3_ACCESS_KEY_FILE", value_name = "FILE")]
+    s3_access_key_file: Option<PathBuf>,
+    /// A file that has its secret
+    #[arg(long, env = "EGGS_S3_SECRET_KEY_FILE", value_name = "FILE")]
+    s3_secret_key_file: Option<PathBuf>,
+    /// Buckets for that key, which each start makes if they are missing
+    #[arg(long, env = "EGGS_S3_BUCKETS", value_name = "NAME,…", value_delimiter = ',')]
+    s3_buckets: Vec<String>,
+}
+
+#[derive(Debug, Clone)]
+pub struct RootKey {
+    pub id: String,
+    pub secret: SecretKey,
+    buckets: Vec<String>,
+}
+
+/// With the id of the key that stands for it in the cluster.
+#[derive(Debug)]
+pub struct Installed {
+    pub key: RootKey,
+    pub stored_id: String,
+}
+
+impl RootKeyArgs {
+    /// For a process with another working directory, and the same environment.
+    pub fn to_flags(&self) -> std::io::Result<Vec<std::ffi::OsString>> {
+        let mut flags =
+            Vec::from_iter(self.s3_access_key.iter().map(|id| format!("--s3-access-key={id}").into()));
+        flags.extend(self.s3_buckets.iter().map(|name| format!("--s3-buckets={name}").into()));
+        for (flag, file) in [
+            ("--s3-access-key-file", &self.s3_access_key_file),
+            ("--s3-secret-key-file", &self.s3_secret_key_file),
+        ] {
+            if let Some(file) = file {
+                flags.extend([flag.into(), std::path::absolute(file)?.into()]);
+            }
+        }
+        Ok(flags)
+    }
+
+    /// No error quotes the secret.
+    pub fn read(&self) -> Result<Option<RootKey>, String> {
+        let id = from_file_or(self.s3_access_key_file.as_deref(), self.s3_access_key.clone())?;
+        let secret = from_file_or(self.s3_secret_key_file.as_deref(), std::env::var(SECRET_VARIABLE).ok())?;
+        let names = self.s3_buckets.iter().map(|name| name.trim().to_owned());
+        let buckets = Vec::from_iter(names.filter(|name| !name.is_empty()));
+        if id.is_empty() && secret.is_empty() && buckets.is_empty() {
+            return Ok(None);
+        }
+        // A signature separates its parts by these.
+        let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"/,=:".contains(&byte);
+        if !(1..=ID_BYTES_MAX).contains(&id.len()) || !id.bytes().all(is_allowed) {
+            return Err("EGGS_S3_ACCESS_KEY or --s3-access-key must have a name, without spaces and / , = :"
+                .to_owned());
+        }
+        if secret.len() < SECRET_BYTES_MIN {
+            return Err(format!(
+                "{SECRET_VARIABLE} or --s3-secret-key-file must have a secret of at least {SECRET_BYTES_MIN} characters"
+            ));
+        }
+        if let Some(name) = buckets.iter().find(|name| !s3s::path::check_bucket_name(name)) {
+            return Err(format!(
+                "{name:?} is not a valid bucket: a name has 3 to 63 small letters, digits, dots and dashes"
+            ));
+        }
+        Ok(Some(RootKey { id, secret: secret.into(), buckets }))
+    }
+}
+
+/// Empty if there is neither.
+fn from_file_or(file: Option<&Path>, value: Option<String>) -> Result<String, String> {
+    let Some(file) = file else { return Ok(value.unwrap_or_default()) };
+    let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+}
+
+impl RootKey {
+    /// Makes the user, its key and the buckets, as far as they are missing. Needs the cluster secret.
+    pub async fn install(&self, client: &Client) -> eggs_client::Result<Installed> {
+        if client.accounts().await?.iter().all(|user| user.name != USER) {
+            client.add_user_as(USER, UserRole::Admin.into()).await?;
+        }
+        let own = client.own_attributes(0o755);
+        let stored = match client
+            .access_keys(Some(USER))
+            .await?
+            .into_iter()
+            .find(|key| !key.read_only && key.root == InodeId::ROOT)
+        {
+            Some(stored) => stored,
+            None => client.add_access_key(USER, &NewAccessKey::default().owner(own.uid, own.gid)).await?.0,
+        };
+        for bucket in &self.buckets {
+            match client.mkdir_all_with(format!("/{bucket}"), Some(own)).await {
+                Err(error) if error.is_unreachable() => return Err(error),
+                // A full cluster must still serve its other buckets.
+                Err(error) => tracing::warn!(bucket, %error, "cannot make a bucket"),
+                Ok(_) => {}
+            }
+        }
+        Ok(Installed { key: self.clone(), stored_id: stored.id })
+    }
+}
