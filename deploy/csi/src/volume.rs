@@ -14,6 +14,8 @@ pub const PATH: &str = "path";
 pub const AT: &str = "at";
 /// In the context: the namespace and name of the stage Secret, with a slash between them. It is for people, and nodes ignore it.
 pub const SECRET: &str = "secret";
+/// In the context: the claim has an access mode that writes, although the first one does not. The kubelet passes only that.
+pub const WRITABLE: &str = "writable";
 /// In the stage Secret: the text of a login.
 pub const LOGIN: &str = "login";
 

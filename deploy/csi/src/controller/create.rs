@@ -7,6 +7,8 @@
 //!
 //! The copy comes before the grant, because a file in a granted directory may not borrow bytes from outside it (ADR 0055).
 
+use std::time::{Duration, Instant};
+
 use eggs_client::{ListOptions, NewAttributes, UserRole};
 use eggs_proto::{InodeId, Time};
 use eggs_trees::{CopyOptions, Location, SyncOptions, Trees};
@@ -14,10 +16,11 @@ use tonic::Code;
 
 use super::error::{CallError, Result};
 use super::names::Name;
-use super::plan::{Claim, Content, Parameters, Range};
+use super::plan::{Claim, Content, Parameters, Range, only_reads};
 use super::records::{Origin, OriginSnapshot, Root, Stage, Stored, VolumeRecord, cluster_path};
 use super::{Controller, logins, snapshots, volumes};
 use crate::pb;
+use crate::volume::WRITABLE;
 
 impl Controller {
     pub(super) async fn create_volume(
@@ -29,7 +32,7 @@ impl Controller {
         let range = Range::parse(request.capacity_range.as_ref())?;
         let _turn = self.turn(name.volume_id())?;
         let root = self.root().await?;
-        let mut volume = match root.volume(&name).await? {
+        let mut volume = match after_deletion(&root, &name).await? {
             Some(volume) if volume.record.stage == Stage::Deleted => {
                 let why = format!("an earlier {} is still being deleted", volume.id);
                 return Err(CallError::new(Code::Aborted, why));
@@ -42,10 +45,18 @@ impl Controller {
         };
         match self.finish_volume(&root, &name, &mut volume).await {
             Ok(()) => {
-                Ok(pb::CreateVolumeResponse { volume: Some(self.describe(&root, &name, &volume.record)) })
+                let mut volume = self.describe(&root, &name, &volume.record);
+                let modes = &request.volume_capabilities;
+                if only_reads(&modes[..1])? && !only_reads(modes)? {
+                    volume.volume_context.insert(WRITABLE.to_owned(), "true".to_owned());
+                }
+                Ok(pb::CreateVolumeResponse { volume: Some(volume) })
             }
-            // The source has gone since an earlier attempt, so no later one can succeed.
-            Err(error) if error.code == Code::NotFound && volume.record.stage == Stage::Filling => {
+            // The source has gone, or a quota or limit is reached. After this code, deleting the claim ends the attempts.
+            Err(error)
+                if matches!(error.code, Code::NotFound | Code::ResourceExhausted | Code::AlreadyExists)
+                    && volume.record.stage != Stage::Ready =>
+            {
                 self.give_up_volume(&root, &name, volume).await.map_err(CallError::unfinished)?;
                 Err(error)
             }
@@ -97,7 +108,7 @@ impl Controller {
         let is_new = volume.record.stage == Stage::Granting;
         if is_new {
             snapshots::remove_clone_pin(root, name, &volume.record).await?;
-            volumes::set_quota(root, name, &volume.record).await?;
+            volumes::set_limits(root, name, &volume.record).await?;
         }
         let path = volume.record.viewed().map_or_else(|| root.path_of(name), |origin| origin.path.clone());
         let role = if volume.record.claim.is_read_only { UserRole::Reader } else { UserRole::Writer };
@@ -155,6 +166,21 @@ impl Controller {
                 .await?;
         }
         Ok(())
+    }
+}
+
+/// The volume of this name. One that was just deleted gets a moment to go.
+async fn after_deletion(root: &Root, name: &Name) -> Result<Option<Stored<VolumeRecord>>> {
+    const WAIT_MAX: Duration = Duration::from_secs(5);
+    let began = Instant::now();
+    loop {
+        let volume = root.volume(name).await?;
+        if volume.as_ref().is_none_or(|volume| volume.record.stage != Stage::Deleted)
+            || began.elapsed() > WAIT_MAX
+        {
+            return Ok(volume);
+        }
+        tokio::time::sleep(WAIT_MAX / 50).await;
     }
 }
 

@@ -1,7 +1,9 @@
 //! What requests mean, and whether they agree with what exists. Nothing here asks the cluster.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
+use eggs_trees::{sizes, times};
 use serde::{Deserialize, Serialize};
 use tonic::Code;
 
@@ -27,11 +29,26 @@ pub(super) struct Parameters {
     pub gid: u32,
     /// The quota of files.
     pub files: Option<u64>,
+    /// `None`: as much as the volume's size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<History>,
+    /// The policy `keep`. `None`: it is inherited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep: Option<Duration>,
+}
+
+/// The limit on the deleted files and old versions of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum History {
+    Bytes(u64),
+    Unlimited,
 }
 
 impl Parameters {
     pub fn parse(given: &HashMap<String, String>) -> Result<Parameters> {
-        let mut parameters = Parameters { mode: USUAL_MODE, uid: 0, gid: 0, files: None };
+        let mut parameters =
+            Parameters { mode: USUAL_MODE, uid: 0, gid: 0, files: None, history: None, keep: None };
         for (key, value) in own(given) {
             let wrong =
                 |what: &str| CallError::invalid(format!("the parameter {key} is {value:?}, not {what}"));
@@ -47,8 +64,22 @@ impl Parameters {
                     let files = value.parse().ok().filter(|files| *files > 0);
                     parameters.files = Some(files.ok_or_else(|| wrong("a number above 0"))?);
                 }
+                "history" if value == "unlimited" => parameters.history = Some(History::Unlimited),
+                "history" => {
+                    // Kubernetes writes 10Gi.
+                    let bytes = sizes::typed(value.strip_suffix('i').unwrap_or(value));
+                    parameters.history =
+                        Some(History::Bytes(bytes.map_err(|_| wrong("a size such as 10Gi, or unlimited"))?));
+                }
+                "keep" if value == "0" => parameters.keep = Some(Duration::ZERO),
+                "keep" => {
+                    parameters.keep =
+                        Some(times::parse_duration(value).map_err(|_| wrong("a time such as 7d"))?);
+                }
                 _ => {
-                    let why = format!("there is no parameter {key:?}: a volume has mode, uid, gid and files");
+                    let why = format!(
+                        "there is no parameter {key:?}: a volume has mode, uid, gid, files, history and keep"
+                    );
                     return Err(CallError::invalid(why));
                 }
             }
@@ -249,13 +280,22 @@ mod tests {
     #[test]
     fn a_wrong_parameter_is_named() {
         let given = [("mode", "2770"), ("gid", "100"), ("files", "5"), ("csi.storage.k8s.io/pv/name", "a")];
-        assert_eq!(parameters(&given), Ok(Parameters { mode: 0o2770, uid: 0, gid: 100, files: Some(5) }));
+        let usual = parameters(&[]).unwrap();
+        assert_eq!(parameters(&given), Ok(Parameters { mode: 0o2770, gid: 100, files: Some(5), ..usual }));
+        let limited = Parameters {
+            history: Some(History::Bytes(1 << 30)),
+            keep: Some(Duration::from_hours(24)),
+            ..usual
+        };
+        assert_eq!(parameters(&[("history", "1Gi"), ("keep", "1d")]), Ok(limited));
         for wrong in [
             ("mode", "778"),
             ("mode", "10000"),
             ("uid", "-1"),
             ("gid", "users"),
             ("files", "0"),
+            ("history", "much"),
+            ("keep", "long"),
             ("size", "1"),
         ] {
             let error = parameters(&[wrong]).unwrap_err();

@@ -2,14 +2,15 @@
 
 use std::collections::HashMap;
 
-use eggs_client::Quota;
+use eggs_client::{KeptPast, Limits};
 use eggs_proto::InodeId;
+use eggs_proto::totals::quotas;
 use tonic::Code;
 
 use super::Controller;
 use super::error::{CallError, Result, unless_missing};
 use super::names::{Name, VolumeId};
-use super::plan::{self, Page, Parameters, Range, signed};
+use super::plan::{self, History, Page, Parameters, Range, signed};
 use super::records::{Origin, Root, Stage, Stored, VolumeRecord};
 use crate::pb;
 use crate::pb::validate_volume_capabilities_response::Confirmed;
@@ -93,9 +94,9 @@ impl Controller {
         let mut volume = root.ready_volume(&name).await?;
         let bytes = range.of_expanded(volume.record.bytes)?;
         if bytes != volume.record.bytes {
-            volume.record.bytes = bytes;
             // The record comes last, so that a repeated call sets the quota again.
-            set_quota(&root, &name, &volume.record).await?;
+            raise_limits(&root, &name, &volume.record, bytes).await?;
+            volume.record.bytes = bytes;
             root.save(&mut volume).await?;
             tracing::info!(id = volume.id, bytes, "expanded a volume");
         }
@@ -160,14 +161,43 @@ impl Controller {
     }
 }
 
-/// Sets the quota of the directory that nodes mount. After an `eggsctl publish` that is not the one in the record.
-pub(super) async fn set_quota(root: &Root, name: &Name, volume: &VolumeRecord) -> Result {
-    let quota =
-        Quota { bytes: Some(volume.bytes).filter(|bytes| *bytes != 0), files: volume.claim.parameters.files };
-    if volume.is_view || quota == Quota::default() {
+/// Gives a new volume its limits and its policy.
+pub(super) async fn set_limits(root: &Root, name: &Name, volume: &VolumeRecord) -> Result {
+    if volume.is_view {
         return Ok(());
     }
-    Ok(root.client.set_quota(claimed_directory(root, name).await?, quota).await?)
+    let Parameters { files, history, keep, .. } = volume.claim.parameters;
+    let mut limits = Limits::default();
+    limits.bytes = Some(volume.bytes).filter(|bytes| *bytes != 0);
+    limits.files = files;
+    limits.history_bytes = match history {
+        None => limits.bytes,
+        Some(History::Bytes(bytes)) => Some(bytes),
+        Some(History::Unlimited) => None,
+    };
+    if limits != Limits::default() {
+        root.client.set_limits(claimed_directory(root, name).await?, limits).await?;
+    }
+    if keep.is_some() {
+        let kept = KeptPast { time: keep, ..KeptPast::default() };
+        root.client.set_retention(root.path_of(name), kept, &[], true).await?;
+    }
+    Ok(())
+}
+
+/// Raises the limits that follow the size, of the directory that nodes mount. After an `eggsctl publish` that is not the one in the record.
+async fn raise_limits(root: &Root, name: &Name, volume: &VolumeRecord, bytes: u64) -> Result {
+    if volume.is_view {
+        return Ok(());
+    }
+    let directory = root.client.directory_inode(claimed_directory(root, name).await?).await?;
+    let own = quotas(directory.policies()).first().filter(|quota| quota.directory == directory.inode().0);
+    let mut limits = Limits::from_wire(own.copied().unwrap_or_default());
+    limits.bytes = Some(bytes);
+    if volume.claim.parameters.history.is_none() && limits.history_bytes == Some(volume.bytes) {
+        limits.history_bytes = Some(bytes);
+    }
+    Ok(root.client.set_limits(directory.inode(), limits).await?)
 }
 
 /// What a snapshot or a clone of the volume with this id would read, and the size of that volume.

@@ -89,13 +89,9 @@ fn routes(driver: &DriverArgs, node: &Arc<Node>) -> Routes {
         .with("/csi.v1.Node/NodeGetVolumeStats", node, Node::stats)
 }
 
+/// Without `VolumeMountGroup`, so that the kubelet gives all files to a pod's `fsGroup`.
 fn capabilities() -> pb::NodeGetCapabilitiesResponse {
-    let all = [
-        rpc::Type::StageUnstageVolume,
-        rpc::Type::GetVolumeStats,
-        rpc::Type::VolumeCondition,
-        rpc::Type::VolumeMountGroup,
-    ];
+    let all = [rpc::Type::StageUnstageVolume, rpc::Type::GetVolumeStats, rpc::Type::VolumeCondition];
     let all = all.map(|kind| capability::Type::Rpc(capability::Rpc { r#type: kind.into() }));
     pb::NodeGetCapabilitiesResponse {
         capabilities: all.map(|one| pb::NodeServiceCapability { r#type: Some(one) }).into(),
@@ -143,7 +139,7 @@ impl Node {
         asked: pb::NodePublishVolumeRequest,
     ) -> Result<pb::NodePublishVolumeResponse, Status> {
         let target = request::place(&asked.target_path, "target path")?;
-        let usage = request::usage(asked.volume_capability.as_ref())?;
+        let usage = request::usage(asked.volume_capability.as_ref(), &asked.volume_context)?;
         let group = request::group(&usage)?;
         self.volume(&asked.volume_id)?.publish(target, asked.readonly || usage.is_read_only, group).await?;
         Ok(pb::NodePublishVolumeResponse {})
@@ -162,8 +158,11 @@ impl Node {
         self: Arc<Self>,
         asked: pb::NodeGetVolumeStatsRequest,
     ) -> Result<pb::NodeGetVolumeStatsResponse, Status> {
-        let place = request::place(&asked.volume_path, "volume path")?;
         let volume = self.volume(&asked.volume_id)?;
+        let place = match request::place(&asked.volume_path, "volume path") {
+            Err(wrong) if !asked.volume_path.is_empty() => Err(Status::not_found(wrong.message())),
+            place => place,
+        }?;
         stats::of(&volume, &place).await
     }
 }

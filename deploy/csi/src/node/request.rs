@@ -1,6 +1,6 @@
 //! Checks what the kubelet asks for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
 use eggs_client::Login;
@@ -8,11 +8,10 @@ use tonic::Status;
 
 use super::state::Record;
 use crate::pb;
-use crate::volume::{LOGIN, Source, Usage, is_plain_path};
+use crate::volume::{LOGIN, Source, Usage, WRITABLE, is_plain_path};
 
 /// Mount options that are flags of `eggsctl mount`. The others name files or ports of the mounter.
-const FLAGS: &str =
-    "durable gid grace lock-ttl locks meta-ttl no-cache no-exec no-holds offline uid whole-files";
+const FLAGS: &str = "durable gid grace lock-ttl locks max-requests meta-ttl no-cache no-exec no-holds offline uid whole-files";
 /// Mount options that say what mounts do anyway.
 const IGNORED: &str = "defaults noatime nodev nodiratime nosuid relatime rw";
 
@@ -30,11 +29,15 @@ pub(super) fn place(path: &str, what: &str) -> Result<PathBuf, Status> {
     Ok(parent.canonicalize().unwrap_or_else(|_| parent.to_owned()).join(name))
 }
 
-pub(super) fn usage(capability: Option<&pb::VolumeCapability>) -> Result<Usage<'_>, Status> {
+pub(super) fn usage<'a>(
+    capability: Option<&'a pb::VolumeCapability>,
+    context: &HashMap<String, String>,
+) -> Result<Usage<'a>, Status> {
     let usage =
         Usage::of(capability.ok_or_else(|| Status::invalid_argument("the volume capability is missing"))?)?;
     let has_option = options(&usage).any(|option| option == "ro");
-    Ok(Usage { is_read_only: usage.is_read_only || has_option, ..usage })
+    let is_writable = context.get(WRITABLE).is_some_and(|value| value == "true");
+    Ok(Usage { is_read_only: (usage.is_read_only && !is_writable) || has_option, ..usage })
 }
 
 /// The pod's `fsGroup`.
@@ -48,7 +51,7 @@ pub(super) fn group(usage: &Usage<'_>) -> Result<Option<u32>, Status> {
 pub(super) fn staged(request: &pb::NodeStageVolumeRequest) -> Result<(Record, Login), Status> {
     let id = id(&request.volume_id)?.to_owned();
     let staging = place(&request.staging_target_path, "staging path")?;
-    let usage = usage(request.volume_capability.as_ref())?;
+    let usage = usage(request.volume_capability.as_ref(), &request.volume_context)?;
     let Source { path, at } = Source::of(&id, &request.volume_context)?;
     let mut flags = flags(options(&usage))?;
     flags.extend(at.iter().map(|at| format!("--at={at}")));

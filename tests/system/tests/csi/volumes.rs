@@ -54,10 +54,14 @@ fn a_claim_is_a_directory_with_a_quota_and_a_login_of_its_own() {
 
     std::fs::write(driver.folder().join("large"), vec![1; 2 << 20]).unwrap();
     user.refused("put large /volumes/a/large", &["quota exceeded"]);
+    let ctl = driver.up.ctl();
+    assert_eq!(ctl.ok("quota set /volumes/a --files 50 --json").json()["limit_history_bytes"], MIB);
     let expanded: pb::ControllerExpandVolumeResponse =
         driver.thrice(call::EXPAND_VOLUME, &expansion("volume:a", 4 * MIB));
     assert_eq!((expanded.capacity_bytes, expanded.node_expansion_required), (4 * MIB, false));
     user.ok("put large /volumes/a/large");
+    let quota = ctl.ok("quota get /volumes/a --json").json();
+    assert_eq!([&quota["limit_files"], &quota["limit_history_bytes"]], [50, 4 * MIB]);
 
     let valid: pb::ValidateVolumeCapabilitiesResponse =
         driver.thrice(call::VALIDATE_VOLUME, &validation("volume:a", Mode::MultiNodeMultiWriter));
@@ -176,4 +180,20 @@ fn operators_need_no_sidecars(driver: &Driver) {
     json("volume delete volume:c");
     json("snapshot delete snapshot:s");
     driver.until_records(&["volume:b"]);
+}
+
+#[test]
+fn a_class_limits_history_and_any_mode_that_writes_counts() {
+    let mut driver = Driver::start();
+    let parameters =
+        HashMap::from([("history", "3Mi"), ("keep", "2d")].map(|(key, value)| (key.into(), value.into())));
+    let volume_capabilities =
+        [Mode::MultiNodeReaderOnly, Mode::MultiNodeMultiWriter].map(eggs_csi::volume::capability).into();
+    let request = pb::CreateVolumeRequest { parameters, volume_capabilities, ..claim("a", MIB) };
+    assert_eq!(driver.try_create(&request).unwrap().volume_context["writable"], "true");
+    let _: pb::ControllerExpandVolumeResponse =
+        driver.thrice(call::EXPAND_VOLUME, &expansion("volume:a", 4 * MIB));
+    let ctl = driver.up.ctl();
+    assert_eq!(ctl.ok("quota get /volumes/a --json").json()["limit_history_bytes"], 3 * MIB);
+    assert!(ctl.ok("policy get /volumes/a").text().contains("2d"));
 }
