@@ -136,7 +136,11 @@ csi:
     parameters: {}
     mountOptions: []
   # It has the name of the storage class, and needs sidecars.snapshotter.
-  snapshotClass: { enabled: false, deletionPolicy: Delete }
+  snapshotClass:
+    enabled: false
+    deletionPolicy: Delete
+    # For snapshots that name no class: { snapshot.storage.kubernetes.io/is-default-class: "true" }
+    annotations: {}
   # The programs of the Kubernetes project that call the controller. The snapshotter needs the snapshot controller and its CRDs.
   sidecars:
     provisioner: { enabled: true, image: "registry.k8s.io/sig-storage/csi-provisioner:v5.3.0", extraArgs: [] }

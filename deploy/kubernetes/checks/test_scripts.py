@@ -99,6 +99,13 @@ class Scripts(unittest.TestCase):
             self.assertEqual(patch["metadata"]["annotations"], {"eggsfs/may-shrink": permit})
             self.assertEqual(patch["spec"], {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}})
 
+    def test_the_guard_keeps_a_bucket(self) -> None:
+        host = {"args": ["--disk=/disk", "--disk=s3://b/p:CLOUD"]}
+        Api.objects["statefulsets/eggsfs"]["spec"]["template"] = {"spec": {"containers": [host]}}
+        for buckets, code in [(":CLOUD :CLOUD", 1), (":CLOUD s3://b/p:CLOUD", 0)]:
+            self.run_script("guard", COUNT="5", BUCKETS=buckets)
+            self.assertEqual(self.result.returncode, code, self.result.stderr)
+
     def test_the_guard_passes_without_a_statefulset_but_not_without_an_answer(self) -> None:
         Api.objects = {}
         self.run_script("guard", COUNT="3")

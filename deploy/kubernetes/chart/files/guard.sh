@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # api.sh sets the variables.
-# Runs before an upgrade or a rollback to COUNT hosts, and fails if that would remove a host that has data.
+# Runs before an upgrade or a rollback to COUNT hosts, and fails if that would remove a host that has data, or a bucket that BUCKETS lacks.
 
 if ! set=$(api GET "$hosts" 2>&1); then
     # The StatefulSet was deleted so that its claims can change. The chart has looked at the claims instead.
@@ -7,6 +7,12 @@ if ! set=$(api GET "$hosts" 2>&1); then
     echo "$set" >&2
     exit 1
 fi
+
+while read -r disk; do
+    [[ " ${BUCKETS:-} " != *" $disk "* ]] || continue
+    echo "Refused: the hosts would stop serving ${disk%:CLOUD}. Drain it, and upgrade with cloud.drainedBucket first." >&2
+    exit 1
+done < <(sed -n 's/^ *"\(--disk=\)\?\([^" ]*:CLOUD\)",\?$/\2/p' <<<"$set")
 
 leaving=()
 present=$(field "$set" spec replicas)

@@ -15,7 +15,7 @@ metadata:
 spec:
   attachRequired: false
   podInfoOnMount: false
-  # The driver sets the group of the top directory, so the kubelet never walks the tree.
+  # The kubelet gives all files to a pod's fsGroup.
   fsGroupPolicy: File
   volumeLifecycleModes: [Persistent]
 {{- with $csi.storageClass }}
@@ -36,6 +36,9 @@ parameters:
   csi.storage.k8s.io/node-stage-secret-name: eggsfs-${pv.name}
   csi.storage.k8s.io/node-stage-secret-namespace: {{ $.Release.Namespace | quote }}
   {{- range $key, $value := .parameters }}
+  {{- if and (eq $key "mode") (kindIs "float64" $value) }}
+  {{- fail "csi.storageClass.parameters.mode must be in quotes, as in \"0770\": YAML reads 0770 as 504" }}
+  {{- end }}
   {{- /* Helm reads numbers as floats, and would print a million as 1e+06. */}}
   {{ $key }}: {{ ternary (int64 $value) $value (kindIs "float64" $value) | quote }}
   {{- end }}
@@ -49,6 +52,7 @@ metadata:
   name: {{ $class }}
   labels:
     {{- include "eggsfs.labels" . | nindent 4 }}
+  annotations: {{ $csi.snapshotClass.annotations | default dict | toJson }}
 driver: {{ $csi.driverName }}
 deletionPolicy: {{ $csi.snapshotClass.deletionPolicy }}
 {{- end }}

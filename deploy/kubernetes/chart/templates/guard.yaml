@@ -59,4 +59,4 @@ spec:
         {{- include "eggsfs.partLabels" (list . "guard") | nindent 8 }}
     spec:
       restartPolicy: Never
-      {{- include "eggsfs.script" (dict "root" . "part" "guard" "variables" (dict "COUNT" $count)) | nindent 6 }}
+      {{- include "eggsfs.script" (dict "root" . "part" "guard" "variables" (dict "COUNT" $count "BUCKETS" (join " " $buckets))) | nindent 6 }}
