@@ -20,15 +20,14 @@ const CHAOS: &str = "chaosfs";
 const USAGE: &str = "usage: mount.eggsfs HOST:PORT:/PATH MOUNTPOINT [-o OPTIONS]";
 
 /// Options that are for others, for mount(8) and systemd, and those that say what mounts do anyway.
-const IGNORED: &str = "_netdev async atime auto default_permissions defaults dev diratime dirsync exec group lazytime noatime noauto \
-                       nodev nodiratime nofail nosuid nouser owner relatime rw suid user users";
+const IGNORED: &str = "_netdev async atime auto default_permissions defaults diratime dirsync exec group lazytime noatime noauto \
+                       nodev nodiratime nofail nosuid nouser owner relatime rw user users";
 /// Those that have other names here.
 const RENAMED: &[(&str, &str)] = &[("ro", "read-only"), ("noexec", "no-exec")];
 /// Those that promise something else than what happens.
 const REFUSED: &[(&str, &str)] = &[
     ("foreground", "mount(8) would wait until the mount ends"),
     ("mand", "there are no mandatory locks"),
-    ("remount", "unmount it, and mount it again with other options"),
     ("strictatime", "reading a file never changes its access time"),
     ("sync", "writes are durable only after close or fsync"),
 ];
@@ -41,23 +40,29 @@ struct Line {
     options: Vec<OsString>,
     /// Those of `-sv` and the like.
     letters: String,
+    namespace: Option<OsString>,
 }
 
 impl Line {
-    fn read(given: Vec<OsString>) -> Line {
+    fn read(given: Vec<OsString>) -> Outcome<Line> {
         let (mut line, mut given) = (Line::default(), given.into_iter().skip(1));
         while let Some(argument) = given.next() {
             match argument.to_str() {
                 Some("-o") => line.options.extend(given.next()),
-                // Namespace and subtype.
-                Some("-N" | "-t") => drop(given.next()),
+                Some("-N") => line.namespace = given.next(),
+                Some("-t") => drop(given.next()),
                 Some(letters) if letters.starts_with('-') && letters.len() > 1 => {
                     line.letters.push_str(&letters[1..]);
                 }
                 _ => line.operands.push(argument),
             }
         }
-        line
+        match line.namespace {
+            Some(_) => {
+                Err(Failure::Usage("-N is not supported: run this under `nsenter --mount`".to_owned()))
+            }
+            None => Ok(line),
+        }
     }
 }
 
@@ -65,8 +70,8 @@ impl Line {
 pub fn arguments(given: Vec<OsString>) -> Outcome<Option<Vec<OsString>>> {
     let program = given.first().and_then(|program| Path::new(program).file_name()?.to_str());
     match program {
-        Some(MOUNT | REMOUNT) => mount(Line::read(given)),
-        Some(UMOUNT) => Ok(Some(umount(Line::read(given)))),
+        Some(MOUNT | REMOUNT) => mount(Line::read(given)?),
+        Some(UMOUNT) => Ok(Some(umount(Line::read(given)?))),
         Some(CHAOS) => Ok(Some(
             ["eggsctl".into(), "chaos".into()].into_iter().chain(given.into_iter().skip(1)).collect(),
         )),
@@ -82,10 +87,23 @@ fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
     if line.letters.contains('f') {
         return Ok(None);
     }
+    let words =
+        Vec::from_iter(line.options.iter().filter_map(|list| list.to_str()).flat_map(|list| list.split(',')));
+    if words.contains(&"remount") {
+        words.iter().try_for_each(|word| option(word.as_bytes()).map(drop))?;
+        let place = Path::new(&line.operands[1]);
+        return eggs_mount::remount(place, &words)
+            .map(|()| None)
+            .map_err(|error| Failure::io(place.display(), &error));
+    }
     let mut arguments: Vec<OsString> = vec!["eggsctl".into(), "mount".into()];
     arguments.extend(line.letters.contains('v').then(|| "-v".into()));
     for options in &line.options {
         for named in options.as_bytes().split(|&byte| byte == b',') {
+            // The last word wins.
+            for (word, flag) in [("nosuid", "--suid"), ("nodev", "--dev")] {
+                arguments.retain(|given| named != word.as_bytes() || given != flag);
+            }
             arguments.extend(option(named)?);
         }
     }
@@ -104,6 +122,7 @@ fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
 fn umount(line: Line) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = vec!["eggsctl".into(), "umount".into()];
     arguments.extend(line.letters.contains('l').then(|| "--lazy".into()));
+    arguments.extend(line.letters.contains('f').then(|| "--force".into()));
     arguments.push("--".into());
     arguments.extend(line.operands);
     arguments
@@ -162,6 +181,7 @@ mod tests {
                 "eggsctl mount --at=2026-12-01 --no-exec -- /m /a",
             ),
             ("/ /m -o metrics=127.0.0.1:9500", "eggsctl mount --metrics=127.0.0.1:9500 -- /m /"),
+            ("/ /m -o suid,dev,nosuid", "eggsctl mount --dev -- /m /"),
             ("h:5000 /m", "eggsctl mount --shuckle h:5000 -- /m /"),
             // As mount(8) says it for a line with `_netdev,user,nofail,noatime,nodiratime,dirsync,default_permissions`.
             (
@@ -193,9 +213,10 @@ mod tests {
 
     #[test]
     fn umount_calls_the_command_that_waits() {
-        for (line, command) in
-            [("/m", "eggsctl umount -- /m"), ("/m -v -lf -t fuse.eggsfs", "eggsctl umount --lazy -- /m")]
-        {
+        for (line, command) in [
+            ("/m", "eggsctl umount -- /m"),
+            ("/m -v -lf -t fuse.eggsfs", "eggsctl umount --lazy --force -- /m"),
+        ] {
             let words = words(&format!("/sbin/umount.fuse.eggsfs {line}")).unwrap().unwrap();
             assert_eq!(words.join(" "), command);
             assert!(matches!(Cli::try_parse_from(words).unwrap().command, Command::Umount(_)));

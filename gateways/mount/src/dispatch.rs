@@ -7,6 +7,7 @@
 mod contents;
 pub(crate) mod deadlines;
 mod error_log;
+pub(crate) mod exported;
 mod inherited;
 mod syncing;
 mod waiting;
@@ -32,6 +33,7 @@ use crate::eager;
 use crate::follow::Moves;
 use crate::kernel::notices::Notices;
 use crate::kernel::{Gate, Responder};
+use crate::options::MoreOptions;
 use crate::process::record::Record;
 use crate::read::ReadFiles;
 use crate::write::WritableFiles;
@@ -55,6 +57,8 @@ pub(crate) struct Mount {
     pub error_log: ErrorLog,
     pub notices: Notices,
     pub gate: Gate,
+    pub more: MoreOptions,
+    pub export: Option<Arc<exported::Export>>,
     late: Mutex<LateErrors>,
     names: Mutex<Names>,
     /// Set when the kernel is answered.
@@ -70,7 +74,14 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
-    pub fn new(cluster: Cluster, names: Names, writable: WritableFiles, grace: Duration) -> Mount {
+    pub fn new(
+        cluster: Cluster,
+        names: Names,
+        writable: WritableFiles,
+        grace: Duration,
+        more: MoreOptions,
+        export: Option<Arc<exported::Export>>,
+    ) -> Mount {
         Mount {
             cluster,
             files: ReadFiles::default(),
@@ -81,6 +92,8 @@ impl Mount {
             error_log: ErrorLog::default(),
             notices: Notices::default(),
             gate: Gate::default(),
+            more,
+            export,
             late: Mutex::default(),
             names: Mutex::new(names),
             record: OnceLock::new(),
@@ -99,7 +112,12 @@ impl Mount {
 
     fn step(&self, event: Event) -> Vec<Output> {
         let now = self.started.elapsed();
-        self.names().step(event, now)
+        let mut names = self.names();
+        let outputs = names.step(event, now);
+        if let Some(export) = &self.export {
+            export.sightings.store(names.take_sightings());
+        }
+        outputs
     }
 
     /// Lets the names core know what has happened, and does what it says.
@@ -262,6 +280,9 @@ impl Mount {
         self.report(Event::Unmounted);
         self.tasks.close();
         self.tasks.wait().await;
+        if let Some(export) = &self.export {
+            let _all_are_stored = export.sightings.find(NodeId::ROOT).await;
+        }
         self.writable.shared.end().await;
         self.locks().give_back().await;
         // What is still queued after an error is named as not stored.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use eggs_client::{ClientError, FileReader, OtherName, Went};
+use eggs_client::{ClientError, FileReader, Metadata, OtherName, Went};
 use eggs_mount_core::names::OpenVersion;
 use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, InodeInfo, NodeId};
@@ -44,17 +44,28 @@ impl Cluster {
     /// The newest version of the file that was at `place`, and where it is now. `None`: it was removed.
     async fn find(
         &self,
-        mut place: NameInDir,
+        place: NameInDir,
         identity: u64,
     ) -> Result<Option<(FileReader, NameInDir)>, ClientError> {
+        match self.directory(place.directory)?.lookup_and_open(&place.name).await {
+            Ok((there, Some(reader))) if there.identity == identity => return Ok(Some((reader, place))),
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => {}
+        }
+        let Some((there, place)) = self.locate(place, identity).await? else { return Ok(None) };
+        Ok(Some((self.client.open_inode(there.inode).await?, place)))
+    }
+
+    /// The same without opening it, and also for links and special files.
+    pub async fn locate(
+        &self,
+        mut place: NameInDir,
+        identity: u64,
+    ) -> Result<Option<(Metadata, NameInDir)>, ClientError> {
         for _ in 0..RENAMES_MAX {
-            match self.directory(place.directory)?.lookup_and_open(&place.name).await {
-                Ok((there, reader)) if there.is_file() && there.identity == identity => {
-                    let reader = match reader {
-                        Some(reader) => reader,
-                        None => self.client.open_inode(there.inode).await?,
-                    };
-                    return Ok(Some((reader, place)));
+            match self.directory(place.directory)?.lookup(&place.name).await.map(|found| found.metadata) {
+                Ok(there) if !there.is_directory() && there.identity == identity => {
+                    return Ok(Some((there, place)));
                 }
                 Err(error) if !error.is_not_found() => return Err(error),
                 _ => {}
@@ -104,6 +115,12 @@ impl Mount {
     async fn newest(&self, node: NodeId, open: &OpenVersion) -> Result<Option<FileReader>, ClientError> {
         let newest = self.cluster.find(open.place.clone(), open.attributes.identity).await?;
         let Some((reader, place)) = newest else { return Ok(None) };
+        if let Some(export) = &self.export
+            && !place.directory.is_anchor()
+            && !export.has(self, place.directory).await?
+        {
+            return Ok(None);
+        }
         if place != open.place {
             self.names().found_elsewhere(node, open, place);
         }
@@ -116,14 +133,16 @@ impl Mount {
         for _ in 0..TRIES_MAX {
             let Some(open) = self.names().open_version(node) else { break };
             let (version, size) = (open.attributes.inode, open.attributes.size);
-            let newest = match self.newest(node, &open).await? {
-                Some(newest) if self.cluster.begins_with(&newest, version, size).await? => newest,
+            let (newest, same) = match self.newest(node, &open).await? {
+                Some(newest) if self.cluster.begins_with(&newest, version, size).await? => (newest, size),
+                // An NFS client has one handle for all versions.
+                Some(newest) if self.export.is_some() => (newest, 0),
                 _ => {
                     self.names().supersede(node, version);
                     break;
                 }
             };
-            if newest.inode() == version || self.move_on(node, &open, &newest, size).await {
+            if newest.inode() == version || self.move_on(node, &open, &newest, same).await {
                 return Ok(Some(found(newest.metadata().clone())));
             }
             if open.is_written {

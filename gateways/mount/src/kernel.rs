@@ -19,6 +19,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use eggs_client::file_time;
 use eggs_mount_core::attributes::Changes;
+use eggs_mount_core::attributes::without_setid;
 use eggs_mount_core::file::WriteKind;
 use eggs_mount_core::locks::Action;
 use eggs_mount_core::numbers::Incarnation;
@@ -116,8 +117,9 @@ impl Kernel {
 
     fn ask(&self, request: Request, responder: Responder) {
         let _span = responder.span.clone().entered();
-        eager::scope(|| match self.incarnation {
-            Incarnation(0) => self.mount.ask(request, responder),
+        eager::scope(|| match (&self.mount.export, self.incarnation) {
+            (Some(export), _) => self.mount.ask_exported(Arc::clone(export), request, responder),
+            (None, Incarnation(0)) => self.mount.ask(request, responder),
             _ => self.mount.ask_after_others(request, responder),
         });
         self.pass_gate();
@@ -143,6 +145,17 @@ impl Kernel {
                 Err(error) => responder.send(Err(Failure::from(error).errno())),
             }
         });
+    }
+
+    /// A caller outside a file's group also takes away a setgid that lends no rights.
+    fn mode_after_stranger(&self, header: &fuser::Request, node: NodeId) -> Option<u32> {
+        let mode = without_setid(self.mount.names().mode(node));
+        if mode & SETGID == 0 || !self.mount.names().version(node)?.is_file() {
+            return None;
+        }
+        let gid = self.mount.names().gid(node)?;
+        let groups = self.mount.writable.shared.closers.groups(header.pid());
+        matches!(groups, Groups::Only(groups) if !groups.contains(&gid)).then_some(mode & !SETGID)
     }
 
     fn pass_gate(&self) {
@@ -189,7 +202,7 @@ fn room(bytes: usize) -> u32 {
 
 impl Filesystem for Kernel {
     fn init(&mut self, _: &fuser::Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        self.offer.get_or_init(|| init::negotiate(config, self.mount.locks().is_on));
+        self.offer.get_or_init(|| init::negotiate(config, self.mount.locks().is_on, self.mount.more));
         Ok(())
     }
 
@@ -252,7 +265,10 @@ impl Filesystem for Kernel {
         let changes = Changes { mode, uid, gid, mtime, atime, removes_setid };
         // Before fallocate(2), the kernel asks for no change at all, and means this one.
         let is_empty = size.is_none() && changes == Changes::default();
-        let changes = Changes { removes_setid: removes_setid || is_empty, ..changes };
+        let mut changes = Changes { removes_setid: removes_setid || is_empty, ..changes };
+        if changes.removes_setid && mode.is_none() {
+            changes.mode = self.mode_after_stranger(header, node(ino));
+        }
         let (node, responder) = (node(ino), Slot::Attributes(reply).of("setattr", header));
         let Some(size) = size else {
             return self.ask(Request::SetAttributes { node, changes }, responder);

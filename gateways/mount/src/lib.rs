@@ -37,6 +37,7 @@
 //!   if the cluster has room and the mount may write to a directory on their path. That excludes a file which this mount has unlinked.
 //! - **MT-22** Every version that an open file needs is marked as in use until that need ends, so no purge takes it.
 //! - **MT-23** A user who has lost the right to read a file or a directory cannot read its past either (`backend::revoked`).
+//! - **MT-24** In an exported mount, a file handle opens the newest version of its own file below the root, or is stale (`dispatch::exported`).
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -50,6 +51,7 @@ mod locks;
 mod options;
 mod process;
 mod read;
+mod sightings;
 mod write;
 
 pub use eggs_mount_point::{Mounted, Unfit, full, is_dead, split_source, this_host, unmount, users};
@@ -61,6 +63,7 @@ pub use process::manager::{ServiceManager, receive, send};
 pub use process::mountpoint::{outside_mounts, prepare};
 pub use process::pending::PendingMount;
 pub use process::record::{Progress, Running};
+pub use process::remount::remount;
 pub use process::supervisor::{LOST, keep_mounted, keep_running, stay_alive, supervise, terminate};
 pub use process::umount::{UmountError, umount};
 pub use process::user::{default_cache, default_log, only_owner};

@@ -64,6 +64,12 @@ pub struct MoreOptions {
     pub no_holds: bool,
     /// The mount shows the stored owners and stores those of the calling process, whoever its user is.
     pub stored_owners: bool,
+    /// File handles last, so that an NFS server can export the mount. They are stored beside the [`Stage`]. Not for the past.
+    pub nfs: bool,
+    /// The bits setuid and setgid of programs take effect. Only for root.
+    pub suid: bool,
+    /// Devices can be opened. Only for root.
+    pub dev: bool,
 }
 
 impl MoreOptions {

@@ -8,11 +8,13 @@ pub(crate) mod manager;
 pub(crate) mod mountpoint;
 pub(crate) mod pending;
 pub(crate) mod record;
+pub(crate) mod remount;
 pub(crate) mod supervisor;
 pub(crate) mod umount;
 pub(crate) mod user;
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -32,12 +34,14 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::backend::{Cluster, found, is_out_of_reach};
 use crate::dispatch::Mount;
 use crate::dispatch::deadlines::{enforce_deadlines, report_alive};
+use crate::dispatch::exported::Export;
 use crate::kernel::{Connection, Gate, Session};
 use crate::options::{MoreOptions, Options};
 use crate::process::heartbeat::{first_report, heartbeat};
 use crate::process::mountpoint::{is_left_behind, prepare_stage};
 use crate::process::pending::PendingMount;
 use crate::process::record::{STORED, STORING};
+use crate::sightings::Sightings;
 use crate::write::WritableFiles;
 use crate::write::shared::{Shared, while_rising};
 use crate::write::staging::blocking;
@@ -238,8 +242,7 @@ async fn find(
 ) -> Result<Mount, ServeError> {
     let view = if options.at.is_unset() { View::Now } else { View::At(options.at) };
     let tree = client.at(options.at);
-    let can_lack_root = view == View::Now
-        && pending.is_awaited(client.cluster_id(), options, more.locks_across_hosts(options));
+    let can_lack_root = view == View::Now && pending.is_awaited(client.cluster_id(), options, more);
     let cluster = Cluster {
         client: client.clone(),
         root: options.path.clone(),
@@ -287,7 +290,22 @@ async fn find(
     if inode.is_none() {
         names.begin_without_root();
     }
-    Ok(Mount::new(cluster, names, WritableFiles::new(shared), options.grace))
+    names.skip_own_numbers(RandomState::new().hash_one(()) as u32);
+    let export = more.nfs.then(|| export(&client, &mut names, pending.mountpoint(), options));
+    let export = export.transpose().map_err(ServeError::Stage)?;
+    Ok(Mount::new(cluster, names, WritableFiles::new(shared), options.grace, more, export))
+}
+
+fn export(
+    client: &Client,
+    names: &mut Names,
+    mountpoint: &Path,
+    options: &Options,
+) -> io::Result<Arc<Export>> {
+    let cluster = client.cluster_id();
+    names.export(u16::from_le_bytes([cluster.0[0], cluster.0[1]]));
+    let directory = prepare_stage(&options.stage.directory.with_file_name("handles"), mountpoint)?;
+    Ok(Arc::new(Export::new(Sightings::open(&directory.join(cluster.to_string()))?)))
 }
 
 /// The directory that the former process of this mount showed, if it was only moved.

@@ -11,6 +11,7 @@ mod serve;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::num::NonZeroU16;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -112,6 +113,21 @@ pub struct Mount {
     /// Do not allow programs to be run from the mount
     #[arg(long)]
     no_exec: bool,
+    /// As root: let the bits setuid and setgid of programs take effect. Everybody who may write to the directory can then become root here
+    #[arg(long)]
+    suid: bool,
+    /// As root: let devices be opened. Everybody who may write to the directory can then reach the devices of this host
+    #[arg(long)]
+    dev: bool,
+    /// Keep file handles valid, so that an NFS server can export the mount. They are stored in the cache directory
+    #[arg(long, conflicts_with = "at")]
+    nfs: bool,
+    /// The most reads of contents that are in flight, and the most writes. Each asks the disks of one span [default: as memory allows]
+    #[arg(long, value_name = "N")]
+    max_requests: Option<NonZeroU16>,
+    /// The priority of the work in the background that prunes the cache, from 0 (normal) to 19 (lowest)
+    #[arg(long, value_name = "N", default_value_t = 19, value_parser = clap::value_parser!(u8).range(..=19))]
+    nice: u8,
     /// Stay in the foreground until it is unmounted: for systemd and containers. Exit code 4 means that written data was lost at the
     /// unmount. Unfinished files do not count, since they can be undeleted
     #[arg(long)]
@@ -284,6 +300,9 @@ impl Mount {
             (self.allow_other, "--allow-other"),
             (self.stored_owners, "--stored-owners"),
             (self.no_exec, "--no-exec"),
+            (self.suid, "--suid"),
+            (self.dev, "--dev"),
+            (self.nfs, "--nfs"),
             (self.whole_files, "--whole-files"),
             (self.no_holds, "--no-holds"),
             (self.no_cache, "--no-cache"),
@@ -293,7 +312,9 @@ impl Mount {
         command.args(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         let log = self.log.as_deref().map(std::path::absolute).transpose()?;
         let cache_dir = self.cache_dir.typed.as_deref().map(std::path::absolute).transpose()?;
-        let values: [(&str, Option<OsString>); 7] = [
+        let values: [(&str, Option<OsString>); 9] = [
+            ("--max-requests", self.max_requests.map(|most| most.to_string().into())),
+            ("--nice", Some(self.nice.to_string().into())),
             ("--timeout", global.typed_timeout.map(|timeout| milliseconds(timeout).into())),
             ("--at", at.map(Into::into)),
             ("--uid", self.uid.map(|uid| uid.to_string().into())),

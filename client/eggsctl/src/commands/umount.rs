@@ -19,6 +19,9 @@ pub struct Umount {
     /// Unmount even if programs use it. They may continue for a while, but others no longer find the mount
     #[arg(short, long)]
     lazy: bool,
+    /// As --lazy if programs use it. Otherwise it still waits until everything is stored
+    #[arg(short, long)]
+    force: bool,
     /// The mountpoints to unmount
     #[arg(value_name = "MOUNTPOINT", required = true)]
     mountpoints: Vec<PathBuf>,
@@ -28,8 +31,11 @@ impl Umount {
     pub async fn run(self, context: &Context) -> Outcome {
         let global = &context.global;
         for path in &self.mountpoints {
-            let unmounted =
-                eggs_mount::umount(path, self.lazy, global.timeout(), global.wait_timeout()).await;
+            let umount = |lazy| eggs_mount::umount(path, lazy, global.timeout(), global.wait_timeout());
+            let unmounted = match umount(self.lazy).await {
+                Err(UmountError::Busy(_)) if self.force => umount(true).await,
+                unmounted => unmounted,
+            };
             let reason = unmounted.map_err(|error| match error {
                 UmountError::Io(error) => posix_words(&error),
                 UmountError::Busy(_) => format!("{error}; --lazy unmounts it anyway"),

@@ -16,6 +16,7 @@
 mod acls;
 mod attributes;
 mod dot_eggs;
+mod exported;
 mod following;
 mod inherited;
 mod link;
@@ -55,6 +56,7 @@ use crate::request::{
 };
 
 pub use dot_eggs::EGGS_NAME;
+pub use exported::{HandleCheck, Sighting};
 pub use following::OpenVersion;
 use listing::Listing;
 use listing_cache::Kept;
@@ -100,6 +102,8 @@ pub struct Names {
     listings: BTreeMap<HandleId, Listing>,
     last_handle: u64,
     incarnation: Incarnation,
+    /// Of all nodes, if the mount is [`exported`].
+    exported_generation: Option<u16>,
     /// Files of a former process that the kernel has asked about, and has not let go of yet ([`inherited`]).
     former_files: BTreeSet<NodeId>,
     /// Changes made through this mount.
@@ -161,6 +165,7 @@ impl Names {
             listings: BTreeMap::new(),
             last_handle: 0,
             incarnation: Incarnation::default(),
+            exported_generation: None,
             former_files: BTreeSet::new(),
             changes: 0,
             changed_names: RecentNames::default(),
@@ -238,6 +243,7 @@ impl Names {
             return step;
         }
         match request {
+            Request::Lookup { parent, name, .. } if name == "." => self.lookup_itself(*parent),
             Request::Lookup { parent, name, thread } => self.lookup(*parent, name, *thread),
             Request::Attributes { node } => self.attributes(*node),
             Request::SetAttributes { node, .. }
@@ -352,6 +358,7 @@ impl Names {
         let is_written = self.nodes.get(node).is_some_and(|node| node.written.is_some());
         let believed = if is_written { Duration::ZERO } else { believed };
         let generation = if attributes.is_directory() { 0 } else { self.incarnation.0 };
+        let generation = self.exported_generation.filter(|_| node != NodeId::ROOT).unwrap_or(generation);
         // 1 for a directory says that its subdirectories are not counted.
         let least = u32::from(self.nodes.get(node).is_some_and(|node| node.view != View::Now));
         let links = attributes.links.map_or(u32::from(!removed), |links| links.names.max(least));
@@ -397,9 +404,24 @@ impl Names {
         self.nodes.get(node).map_or(0, |node| node.attributes.size)
     }
 
+    /// The same without holes.
+    pub fn data_bytes(&self, node: NodeId) -> u64 {
+        self.nodes.get(node).map_or(0, |node| node.attributes.data_bytes)
+    }
+
     /// Its permission bits.
     pub fn mode(&self, node: NodeId) -> u32 {
         self.nodes.get(node).map_or(0, |node| node.attributes.mode)
+    }
+
+    /// Its group, as programs see it.
+    pub fn gid(&self, node: NodeId) -> Option<u32> {
+        self.settings.gid.or(self.nodes.get(node).map(|node| node.attributes.gid))
+    }
+
+    /// A file handle outlasts its mount, and must not name what the next one gives the same number. Must come before the first step.
+    pub fn skip_own_numbers(&mut self, random: u32) {
+        self.nodes.own.skip(random);
     }
 
     /// How many nodes the kernel has, the root included.

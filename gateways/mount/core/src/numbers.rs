@@ -96,8 +96,13 @@ pub(crate) struct OwnNumbers {
 }
 
 impl OwnNumbers {
-    pub fn of(incarnation: Incarnation) -> OwnNumbers {
-        OwnNumbers { given: incarnation.first() }
+    pub fn begin_incarnation(&mut self, incarnation: Incarnation) {
+        self.given += incarnation.first();
+    }
+
+    /// Leaves at least half of them.
+    pub fn skip(&mut self, random: u32) {
+        self.given += u64::from(random) << (Incarnation::AT - 1 - u32::BITS);
     }
 
     pub fn next(&mut self) -> NodeId {
@@ -126,7 +131,10 @@ mod tests {
         let inode = |kind| InodeId::new(kind, ShardId(200), 1 << 40);
         let directory = inode(InodeType::Directory);
         assert_eq!(number(directory, directory.0).directory(), Some(directory));
-        let last = OwnNumbers::of(Incarnation((1 << Incarnation::BITS) - 1)).next();
+        let mut own = OwnNumbers::default();
+        own.skip(u32::MAX);
+        own.begin_incarnation(Incarnation((1 << Incarnation::BITS) - 1));
+        let last = own.next();
         let others = [InodeType::File, InodeType::Symlink].map(|kind| number(inode(kind), 0));
         for other in [NodeId::ROOT, NodeId(1 << 30), OwnNumbers::default().next(), last].iter().chain(&others)
         {

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client::internal::Internal;
@@ -79,6 +80,12 @@ impl Mount {
                     }
                     Err(errno) => Err(errno),
                 },
+                FileRequest::Allocate { offset, length, mode }
+                    if mode & libc::FALLOC_FL_PUNCH_HOLE == 0
+                        && !Box::pin(mount.may_fit(node, offset, length)).await =>
+                {
+                    Err(Errno::NOSPC)
+                }
                 FileRequest::Allocate { offset, length, mode } => {
                     file.allocate(handle, offset, length, mode).await.map(|()| Reply::Done)
                 }
@@ -190,6 +197,19 @@ impl Mount {
             });
             mount.respond(id, reply.map_err(|error| mount.read_failed(NodeId::ROOT, &error)));
         });
+    }
+
+    /// Whether the cluster has room for `length` bytes of a file, beyond what that has already. True if it does not say.
+    async fn may_fit(&self, node: NodeId, offset: u64, length: u64) -> bool {
+        const ANSWER_MAX: Duration = Duration::from_secs(2);
+        let within_file = self.names().size(node).saturating_sub(offset);
+        let needed = length.saturating_sub(self.names().data_bytes(node).min(within_file));
+        let root = self.names().directory_for_space(NodeId::ROOT);
+        let directory = self.names().directory_for_space(node);
+        let Some(directory) = self.writable.shared.with_quotas(directory).await else { return true };
+        let space = self.space.get(&self.cluster.client, root, directory.policies());
+        let Ok(Ok(space)) = tokio::time::timeout(ANSWER_MAX, space).await else { return true };
+        space.capacity == 0 || needed <= space.available
     }
 
     fn read_failed(&self, node: NodeId, error: &ClientError) -> Errno {

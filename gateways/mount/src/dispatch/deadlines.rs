@@ -111,8 +111,9 @@ fn look_for_killed(mount: Weak<Mount>) -> Option<SyncSender<Suspects>> {
 }
 
 fn is_killed(thread: u32) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{thread}/status")).unwrap_or_default();
-    is_killed_by(&status)
+    let status = std::fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
+    // The name of a thread may be cut within a character.
+    is_killed_by(&String::from_utf8_lossy(&status))
 }
 
 fn is_killed_by(status: &str) -> bool {

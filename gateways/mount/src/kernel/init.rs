@@ -3,6 +3,7 @@
 use eggs_proto::ClusterId;
 use fuser::{InitFlags, KernelConfig};
 
+use crate::MoreOptions;
 use crate::options::Options;
 
 /// What is asked for, one by one: an older kernel does without.
@@ -32,8 +33,11 @@ const WANTED: [InitFlags; 12] = [
 ];
 
 /// `locks`: the mount keeps them, and not the kernel.
-fn wanted(locks: bool) -> impl Iterator<Item = InitFlags> {
-    WANTED.into_iter().chain(locks.then_some(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS))
+fn wanted(locks: bool, more: MoreOptions) -> impl Iterator<Item = InitFlags> {
+    WANTED
+        .into_iter()
+        .chain(locks.then_some(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS))
+        .chain(more.nfs.then_some(InitFlags::FUSE_EXPORT_SUPPORT))
 }
 
 /// One request takes a page of the client's, and the kernel allows no more without being told to.
@@ -69,18 +73,20 @@ impl Offer {
 }
 
 /// All that cannot change while a connection lasts. A version of this program that numbers nodes or handles otherwise must change it.
-pub(crate) fn terms(cluster: ClusterId, options: &Options, locks: bool) -> String {
+pub(crate) fn terms(cluster: ClusterId, options: &Options, more: MoreOptions) -> String {
     let Options { path, at, read_only, allow_other, no_exec, .. } = options;
-    let wanted = wanted(locks).collect::<InitFlags>().bits();
+    let wanted = wanted(more.locks_across_hosts(options), more).collect::<InitFlags>().bits();
+    let suid = if more.suid { "suid " } else { "" };
+    let dev = if more.dev { "dev " } else { "" };
     format!(
-        "{wanted} {WRITE_BYTES} {cluster} {} {read_only} {allow_other} {no_exec} {}",
+        "{suid}{dev}{wanted} {WRITE_BYTES} {cluster} {} {read_only} {allow_other} {no_exec} {}",
         at.0,
         path.escape_ascii()
     )
 }
 
-pub(super) fn negotiate(config: &mut KernelConfig, locks: bool) -> Offer {
-    for wanted in wanted(locks) {
+pub(super) fn negotiate(config: &mut KernelConfig, locks: bool, more: MoreOptions) -> Offer {
+    for wanted in wanted(locks, more) {
         if let Err(refused) = config.add_capabilities(wanted) {
             tracing::debug!(?refused, "the kernel lacks a capability");
         }

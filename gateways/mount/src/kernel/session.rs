@@ -20,6 +20,7 @@ use rustix::process::{getegid, geteuid};
 use tokio_util::sync::CancellationToken;
 
 use super::{Connection, Kernel};
+use crate::MoreOptions;
 use crate::dispatch::Mount;
 use crate::options::Options;
 use crate::process::guard::is_guarded;
@@ -53,11 +54,14 @@ impl Session {
     ) -> io::Result<(Session, bool)> {
         let kernel = Kernel::new(mount, Incarnation::default());
         let (ended, offer) = (kernel.ended.clone(), Arc::clone(&kernel.offer));
-        let config = config(options);
+        let more = kernel.mount.more;
+        let config = config(options, more);
         let session = if is_guarded(mountpoint)? {
             let mut flags = MountFlags::empty();
             flags.set(MountFlags::RDONLY, options.read_only);
             flags.set(MountFlags::NOEXEC, options.no_exec);
+            flags.set(MountFlags::NOSUID, !more.suid);
+            flags.set(MountFlags::NODEV, !more.dev);
             let device = mount_device(&options.source, mountpoint, flags, options.allow_other)?;
             fuser::Session::from_fd(kernel, device, config.acl, config)?
         } else {
@@ -81,7 +85,7 @@ impl Session {
     /// The device cannot be cloned.
     pub fn resume(mount: Arc<Mount>, connection: Connection, options: &Options) -> io::Result<Session> {
         let kernel = Kernel::new(mount, connection.incarnation);
-        let (ended, config) = (kernel.ended.clone(), config(options));
+        let (ended, config) = (kernel.ended.clone(), config(options, kernel.mount.more));
         // `fuser` begins only with a handshake, and the kernel makes none again. So a socket repeats it.
         let (repeater, socket) = UnixDatagram::pair()?;
         repeater.send(&connection.offer.request())?;
@@ -125,7 +129,6 @@ pub(crate) fn mount_device(
         getegid().as_raw(),
         if allow_other { ",allow_other" } else { "" }
     ))?;
-    let flags = flags | MountFlags::NOSUID | MountFlags::NODEV;
     rustix::mount::mount(source, mountpoint, "fuse", flags, words.as_c_str())?;
     Ok(device.into())
 }
@@ -153,7 +156,7 @@ fn replace(channel: RawFd, by: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
-fn config(options: &Options) -> fuser::Config {
+fn config(options: &Options, more: MoreOptions) -> fuser::Config {
     let mut config = fuser::Config::default();
     config.mount_options = vec![
         MountOption::FSName(options.source.clone()),
@@ -161,7 +164,12 @@ fn config(options: &Options) -> fuser::Config {
         MountOption::CUSTOM(format!("subtype={SUBTYPE}")),
         MountOption::DefaultPermissions,
     ];
-    let flags = [(options.read_only, MountOption::RO), (options.no_exec, MountOption::NoExec)];
+    let flags = [
+        (options.read_only, MountOption::RO),
+        (options.no_exec, MountOption::NoExec),
+        (more.suid, MountOption::Suid),
+        (more.dev, MountOption::Dev),
+    ];
     config.mount_options.extend(flags.into_iter().filter_map(|(is_set, option)| is_set.then_some(option)));
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     (config.n_threads, config.clone_fd) = (Some(threads()), threads() > 1);

@@ -38,7 +38,10 @@ pub fn guard(mountpoint: &Path) -> Result<PathBuf, Unfit> {
         }
     }
     // The connection ends with its only descriptor.
-    drop(mount_device(GUARD, &place, MountFlags::RDONLY, true).map_err(explained)?);
+    drop(
+        mount_device(GUARD, &place, MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV, true)
+            .map_err(explained)?,
+    );
     Ok(place)
 }
 

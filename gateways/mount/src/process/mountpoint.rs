@@ -7,6 +7,7 @@ use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use eggs_mount_point::{Mounted, Unfit, check_directory, full, unmount};
 
@@ -18,7 +19,14 @@ use crate::process::record::Running;
 /// # Errors
 /// See [`Unfit`].
 pub fn prepare(mountpoint: &Path) -> Result<PathBuf, Unfit> {
+    const UNMOUNTED_WITHIN: Duration = Duration::from_millis(500);
     let mountpoint = full(mountpoint)?;
+    // `umount` may have been started a moment ago.
+    let began = Instant::now();
+    while matches!(is_left_behind(&mountpoint), Err(Unfit::Mounted(_))) && began.elapsed() < UNMOUNTED_WITHIN
+    {
+        std::thread::sleep(UNMOUNTED_WITHIN / 10);
+    }
     if !is_left_behind(&mountpoint)? {
         check_directory(&mountpoint)?;
     }

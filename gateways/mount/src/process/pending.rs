@@ -10,6 +10,7 @@ use eggs_mount_point::{Unfit, explained, full};
 use eggs_proto::ClusterId;
 use tokio_util::sync::CancellationToken;
 
+use crate::MoreOptions;
 use crate::dispatch::Mount;
 use crate::kernel::{Connection, Session, terms};
 use crate::options::Options;
@@ -115,7 +116,7 @@ impl PendingMount {
         if self.was_unmounted() {
             return Ok(None);
         }
-        let terms = terms(mount.cluster.client.cluster_id(), options, mount.locks().is_on);
+        let terms = terms(mount.cluster.client.cluster_id(), options, mount.more);
         let (incarnation, was_mounted) = (self.next_incarnation(&terms, options), self.former.is_some());
         let session = match self.former.take().zip(incarnation) {
             Some((mut connection, incarnation)) => {
@@ -137,8 +138,8 @@ impl PendingMount {
     }
 
     /// Whether programs wait for this process to take their mount over.
-    pub(crate) fn is_awaited(&self, cluster: ClusterId, options: &Options, locks: bool) -> bool {
-        self.in_use(&terms(cluster, options, locks)).is_some()
+    pub(crate) fn is_awaited(&self, cluster: ClusterId, options: &Options, more: MoreOptions) -> bool {
+        self.in_use(&terms(cluster, options, more)).is_some()
     }
 
     /// The incarnation of this process on the former connection, if it can use that.

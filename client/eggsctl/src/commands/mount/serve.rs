@@ -62,11 +62,12 @@ impl Mount {
         let directory = self.cache_dir.path();
         let settings = self.cache.settings();
         let period = self.prune_every;
+        let nice = self.nice;
         let open = move || {
             eggs_mount::outside_mounts(&directory, &mountpoint)?;
             let cache = Cache::open(directory, settings)?;
             client.use_cache(&cache);
-            if period.is_zero() { Ok(()) } else { cache.prune_every(period) }
+            if period.is_zero() { Ok(()) } else { cache.prune_with_nice(period, nice) }
         };
         let opened = tokio::time::timeout(CACHE_TIMEOUT, tokio::task::spawn_blocking(open)).await;
         if let Ok(Ok(Err(error))) = opened {
@@ -121,6 +122,9 @@ impl Mount {
             Err(error) if pending.is_restart() => tracing::warn!(%error, "metrics are not served"),
             served => served.map_err(|error| Failure::refused("--metrics", error))?,
         }
+        if let Some(most) = self.max_requests {
+            client.limit_requests(most);
+        }
         if self.offline {
             client.answer_offline();
         }
@@ -158,6 +162,9 @@ impl Mount {
         let mut more = MoreOptions::default();
         (more.whole_files, more.no_holds) = (self.whole_files, self.no_holds);
         more.stored_owners = self.stored_owners;
+        more.nfs = self.nfs;
+        more.suid = self.suid;
+        more.dev = self.dev;
         more.durable = if self.durable == When::Fsync { Durable::AtSync } else { Durable::AtOnce };
         (more.host_locks, more.lock_lifetime) = (self.locks == Locks::Host, Some(self.lock_ttl));
         let served = eggs_mount::serve_at(client, pending, (&options, more), stop, &ready).await;

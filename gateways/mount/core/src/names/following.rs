@@ -78,7 +78,12 @@ impl Names {
     /// The node at a place, if it may have grown into the version that was found there.
     pub fn may_have_grown(&self, place: &NameInDir, found: &Attributes) -> Option<NodeId> {
         let anchored = found.links.and_then(|links| self.nodes.at(View::Now, &links.place()));
-        let id = anchored.or_else(|| self.nodes.at(View::Now, place)).filter(|&id| self.may_grow(id))?;
+        let id = self
+            .nodes
+            .exported_as(View::Now, found)
+            .or(anchored)
+            .or_else(|| self.nodes.at(View::Now, place))
+            .filter(|&id| self.may_grow(id))?;
         let open = &self.nodes.get(id)?.attributes;
         (found.is_file() && open.identity == found.identity && open.inode != found.inode).then_some(id)
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType};
 
+use super::Sighting;
 use super::following::Following;
 use crate::attributes::{Attributes, InodeInfo, View, Xattrs};
 use crate::numbers::{Incarnation, NodeId, OwnNumbers, number};
@@ -137,7 +138,9 @@ pub(super) struct Nodes {
     by_link: BTreeMap<(View, NameInDir), NodeId>,
     /// Those whose names the kernel was told since the cluster last granted a lock.
     pub named: BTreeSet<NodeId>,
-    own: OwnNumbers,
+    pub own: OwnNumbers,
+    /// Only an exported mount collects them.
+    pub sightings: Option<Vec<Sighting>>,
     /// Where looking for nodes to give back goes on.
     looked_at: NodeId,
     /// The last change of attributes or contents of a node that is forgotten.
@@ -157,6 +160,7 @@ impl Nodes {
             by_link: BTreeMap::new(),
             named: BTreeSet::new(),
             own: OwnNumbers::default(),
+            sightings: None,
             looked_at: NodeId::ROOT,
             last_forgotten_change: 0,
             last_link_change: 0,
@@ -262,7 +266,7 @@ impl Nodes {
     ) -> Seen {
         let attributes = found.attributes;
         let known = self.of_inode(view, attributes.inode).or_else(|| {
-            let there = self.at(view, place.as_ref()?)?;
+            let there = self.exported_as(view, &attributes).or_else(|| self.at(view, place.as_ref()?))?;
             let is_newer = self.get(there).is_some_and(|node| node.is_newer_than(&attributes, asked));
             (is_newer || self.moves_on(there, &attributes)).then_some(there)
         });
@@ -367,7 +371,7 @@ impl Nodes {
     }
 
     pub fn begin_incarnation(&mut self, incarnation: Incarnation) {
-        self.own = OwnNumbers::of(incarnation);
+        self.own.begin_incarnation(incarnation);
     }
 
     /// Takes in a directory that the kernel got from a former process, unless it has a node by now.
@@ -395,9 +399,26 @@ impl Nodes {
         }
         let Some(place) = place else { return };
         node.removed = false;
+        self.note_sighting(id, &place);
         let other = self.by_place.insert((view, place), id);
         if let Some(other) = other.and_then(|other| self.nodes.get_mut(&other)) {
             other.set_place(None);
+        }
+    }
+
+    /// In an exported mount, a file keeps its node even if it has both another name and another version.
+    pub fn exported_as(&self, view: View, found: &Attributes) -> Option<NodeId> {
+        let id = number(found.inode, found.identity);
+        (self.sightings.is_some() && view == self.view && self.get(id)?.is_same_file(found)).then_some(id)
+    }
+
+    fn note_sighting(&mut self, id: NodeId, name: &NameInDir) {
+        let Some(sightings) = &mut self.sightings else { return };
+        let Some(Attributes { inode, identity, .. }) = self.nodes.get(&id).map(|node| node.attributes) else {
+            return;
+        };
+        if !inode.is_directory() && !name.directory.is_anchor() && number(inode, identity) == id {
+            sightings.push(Sighting { node: id, identity, name: name.clone() });
         }
     }
 
@@ -417,6 +438,7 @@ impl Nodes {
         node.links.retain(|known| *known != name);
         let (view, kept) = (node.view, if node.handles == 0 { 0 } else { LINKS_MAX - 1 });
         self.forget_links(id, kept);
+        self.note_sighting(id, &name);
         self.by_link.insert((view, name.clone()), id);
         self.nodes.entry(id).and_modify(|node| node.links.push(name));
     }

@@ -63,7 +63,14 @@ fn mount_and_umount_find_their_helpers() {
     helper("/sbin/mount.eggsfs", &[&source, &place, "-o", &options]).ok();
     let _watchdog = Watchdog::over(&mountpoint);
     // mount(8) finds the type in the table of mounts then.
-    helper("/sbin/mount.fuse.eggsfs", &[&source, &place, "-o", "ro,remount"]).code(2).says(&["remount"]);
+    helper("/sbin/mount.fuse.eggsfs", &[&source, &place, "-o", "ro,remount"]).ok();
+    assert_eq!(
+        fs::create_dir(mountpoint.join("d")).unwrap_err().kind(),
+        std::io::ErrorKind::ReadOnlyFilesystem
+    );
+    helper("/sbin/mount.fuse.eggsfs", &[&source, &place, "-o", "rw,dev,remount"]).ok();
+    let table = fs::read_to_string("/proc/self/mounts").unwrap();
+    assert!(table.contains(&format!("{place} fuse.eggsfs rw,nosuid,noexec")), "{table}");
 
     // Nobody waits for what a stopped server has written, but for umount.
     Server::start(&mountpoint.join("log")).stop();

@@ -1,0 +1,35 @@
+//! `mount -o remount`: changes the options that the kernel enforces by itself.
+
+use std::io;
+use std::path::Path;
+
+use eggs_mount_point::{Mounted, full};
+use rustix::mount::{MountFlags, mount_remount};
+
+/// The words that set and that clear each flag.
+const WORDS: [(&str, &str, MountFlags); 4] = [
+    ("ro", "rw", MountFlags::RDONLY),
+    ("noexec", "exec", MountFlags::NOEXEC),
+    ("nosuid", "suid", MountFlags::NOSUID),
+    ("nodev", "dev", MountFlags::NODEV),
+];
+
+/// Applies `ro`, `noexec`, `nosuid`, `nodev` and their opposites. Other options are ignored, since mount(8) repeats all that the mount
+/// has. A mount that was started read-only still refuses changes.
+///
+/// # Errors
+/// No cluster is mounted there, or the kernel refuses.
+pub fn remount(mountpoint: &Path, options: &[&str]) -> io::Result<()> {
+    let mountpoint = full(mountpoint)?;
+    if !Mounted::at(&mountpoint)?.is_some_and(|mounted| mounted.is_ours()) {
+        return Err(io::Error::other(crate::UmountError::NotMounted));
+    }
+    // statvfs(3) has these flags in the same bits as mount(2).
+    let present = MountFlags::from_bits_retain(rustix::fs::statvfs(&mountpoint)?.f_flag.bits() as u32);
+    let mut flags = MountFlags::empty();
+    for (sets, clears, flag) in WORDS {
+        let last = options.iter().rfind(|&&option| option == sets || option == clears);
+        flags.set(flag, last.map_or(present.contains(flag), |&last| last == sets));
+    }
+    Ok(mount_remount(&mountpoint, flags, "")?)
+}

@@ -1,0 +1,150 @@
+//! A local file that says where an exported mount has last seen each file, so that file handles outlast the process (MT-24).
+//!
+//! Its entries are hints, which the cluster must confirm. So it needs no sync or checksum. It is a sparse hash table. A bucket has
+//! its length in two bytes, and then its entries, the newest first: node, identity and directory in eight bytes each, the length of the
+//! name in one, and the name.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::sync::mpsc;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use eggs_mount_core::NodeId;
+use eggs_mount_core::names::Sighting;
+use eggs_mount_core::request::NameInDir;
+use eggs_proto::InodeId;
+use tokio::sync::oneshot;
+
+/// Together 4 GiB, for about 50 million files.
+const BUCKET_BITS: u32 = 18;
+const BUCKET_BYTES: usize = 16 << 10;
+/// Files with neighbouring numbers share a bucket, so a small tree touches few blocks.
+const NEIGHBOURS: u64 = 16;
+/// A disk that hangs loses the further ones.
+const WAITING_MAX: usize = 1 << 16;
+
+enum Job {
+    Store(Vec<Sighting>),
+    Find(NodeId, oneshot::Sender<io::Result<Option<Sighting>>>),
+}
+
+/// A thread has the file, since those that read requests must not wait (MT-7).
+#[derive(Debug)]
+pub(crate) struct Sightings(mpsc::SyncSender<Job>);
+
+impl Sightings {
+    pub fn open(path: &Path) -> io::Result<Sightings> {
+        let file =
+            File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
+        let (sender, jobs) = mpsc::sync_channel(WAITING_MAX);
+        std::thread::Builder::new().name("eggs-handles".to_owned()).spawn(move || work(&file, jobs))?;
+        Ok(Sightings(sender))
+    }
+
+    pub fn store(&self, sightings: Vec<Sighting>) {
+        if !sightings.is_empty() {
+            let _ = self.0.try_send(Job::Store(sightings));
+        }
+    }
+
+    /// Answers after all that was stored before is in the file.
+    pub async fn find(&self, node: NodeId) -> io::Result<Option<Sighting>> {
+        let (sender, answer) = oneshot::channel();
+        let _ = self.0.try_send(Job::Find(node, sender));
+        answer.await.map_err(io::Error::other)?
+    }
+}
+
+fn work(file: &File, jobs: mpsc::Receiver<Job>) {
+    let mut is_failing = false;
+    for job in jobs {
+        match job {
+            Job::Find(node, answer) => {
+                let _ = answer.send(read(file, node).map(|all| all.into_iter().find(|one| one.node == node)));
+            }
+            Job::Store(sightings) => {
+                // All mounts of a cluster share the file.
+                let stored = file
+                    .lock()
+                    .and_then(|()| sightings.iter().try_for_each(|sighting| write(file, sighting)));
+                let _ = file.unlock();
+                if let (Err(error), false) = (&stored, is_failing) {
+                    tracing::warn!(%error, "cannot store file handles, so NFS clients may get ESTALE");
+                }
+                is_failing = stored.is_err();
+            }
+        }
+    }
+}
+
+/// By Fibonacci hashing.
+fn offset_of(node: NodeId) -> u64 {
+    let hash = (node.0 / NEIGHBOURS).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (hash >> (u64::BITS - BUCKET_BITS)) * BUCKET_BYTES as u64
+}
+
+fn read(file: &File, node: NodeId) -> io::Result<Vec<Sighting>> {
+    let mut length = [0; 2];
+    let header_bytes = file.read_at(&mut length, offset_of(node))?;
+    let mut bucket = vec![0; u16::from_le_bytes(length).into()];
+    let bytes = file.read_at(&mut bucket, offset_of(node) + header_bytes as u64)?;
+    let mut rest = Bytes::from(bucket).slice(..bytes);
+    Ok(std::iter::from_fn(|| decode(&mut rest)).collect())
+}
+
+fn decode(rest: &mut Bytes) -> Option<Sighting> {
+    let node = NodeId(rest.try_get_u64_le().ok()?);
+    let identity = rest.try_get_u64_le().ok()?;
+    let directory = InodeId(rest.try_get_u64_le().ok()?);
+    let length = usize::from(rest.try_get_u8().ok()?);
+    let name = (length <= rest.len()).then(|| rest.split_to(length))?;
+    Some(Sighting { node, identity, name: NameInDir { directory, name } })
+}
+
+fn write(file: &File, new: &Sighting) -> io::Result<()> {
+    let known = read(file, new.node)?;
+    // A second walk of a tree writes nothing, unless entries are about to drop out.
+    if known.iter().take(2 * NEIGHBOURS as usize).any(|known| known == new) {
+        return Ok(());
+    }
+    let mut bucket = Vec::new();
+    for Sighting { node, identity, name } in
+        [new].into_iter().chain(known.iter().filter(|known| known.node != new.node))
+    {
+        bucket.put_u64_le(node.0);
+        bucket.put_u64_le(*identity);
+        bucket.put_u64_le(name.directory.0);
+        bucket.put_u8(name.name.len() as u8);
+        bucket.put_slice(&name.name);
+    }
+    bucket.truncate(BUCKET_BYTES - size_of::<u16>());
+    let length = (bucket.len() as u16).to_le_bytes();
+    file.write_all_at(&[&length[..], &bucket].concat(), offset_of(new.node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_bucket_keeps_the_newest_and_a_damaged_one_is_used_again() {
+        let file = tempfile::tempfile().unwrap();
+        let first = NodeId(0);
+        file.write_all_at(&[0xff; 100], offset_of(first)).unwrap();
+        let sharing =
+            (0..).step_by(NEIGHBOURS as usize).filter(|&node| offset_of(NodeId(node)) == offset_of(first));
+        let name = NameInDir { directory: InodeId::ROOT, name: vec![b'n'; 255].into() };
+        let nodes = sharing.flat_map(|node| node..node + NEIGHBOURS).take(70);
+        let all = Vec::from_iter(nodes.map(|node| Sighting {
+            node: NodeId(node),
+            identity: 7,
+            name: name.clone(),
+        }));
+        for sighting in &all {
+            write(&file, sighting).unwrap();
+        }
+        assert_eq!(read(&file, first).unwrap(), Vec::from_iter(all.into_iter().rev().take(58)));
+    }
+}
