@@ -5,11 +5,12 @@ umask 022
 
 usage() {
     cat <<END
-usage: cargo xtask dist [--programs DIR] [--base ROOT] [--out DIR] [--only PART,…]
+usage: cargo xtask dist [--programs DIR] [--base ROOT] [--out DIR] [--only PART,…] [--machine NAME]
   --programs DIR  take programs that are built already [default: build them]
   --base ROOT     the image's root file system, as a directory or a plain tar [default: made by mmdebstrap]
   --out DIR       [default: dist in cargo's target directory]
   --only PART,…   some of tarball, deb, image and chart
+  --machine NAME  aarch64 or x86_64. For another machine than this one, it makes the tarball, with Rust's library and gcc for that
 END
 }
 
@@ -18,7 +19,7 @@ fail() {
     exit "${2:-1}"
 }
 
-programs='' base='' out='' parts=(tarball deb image chart)
+programs='' base='' out='' parts=() machine=$(uname -m)
 while (($#)); do
     case $1:$# in
     -h:* | --help:*) usage && exit ;;
@@ -26,6 +27,7 @@ while (($#)); do
     --programs:*) programs=$(realpath -e "$2") ;;
     --base:*) base=$(realpath -e "$2") ;;
     --out:*) out=$(realpath -m "$2") ;;
+    --machine:*) machine=${2/arm64/aarch64} ;;
     --only:*) IFS=, read -ra parts <<<"$2" ;;
     *) fail "$(usage)" 2 ;;
     esac
@@ -35,7 +37,14 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 all=(eggsctl eggs-{shuckle,shard,crossdir,blockd,janitor,host,s3,csi})
 version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
-machine=$(uname -m)
+triple=''
+if [[ $machine != "$(uname -m)" ]]; then
+    [[ ${parts[*]:-tarball} == tarball ]] || fail "only the tarball can be made for another machine" 2
+    command -v "$machine-linux-gnu-gcc" >/dev/null || fail "$machine needs $machine-linux-gnu-gcc"
+    triple=$machine-unknown-linux-gnu parts=(tarball)
+    export "CARGO_TARGET_${machine^^}_UNKNOWN_LINUX_GNU_LINKER=$machine-linux-gnu-gcc"
+fi
+((${#parts[@]})) || parts=(tarball deb image chart)
 # With the time of the commit, the same programs give the same archives.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 export SOURCE_DATE_EPOCH
@@ -54,10 +63,11 @@ target() { cargo metadata --locked --no-deps --format-version 1 | sed 's/.*"targ
 
 if [[ ${parts[*]} != chart ]]; then
     if [[ ! $programs ]]; then
-        cargo build --release --locked --workspace "${all[@]/#/--bin=}"
-        programs=$(target)/release
+        cargo build --release --locked --workspace "${all[@]/#/--bin=}" ${triple:+"--target=$triple"}
+        programs=$(target)/${triple:+$triple/}release
     fi
-    built=$("$programs/eggsctl" --version | cut -d ' ' -f 2)
+    built=$version
+    [[ $triple ]] || built=$("$programs/eggsctl" --version | cut -d ' ' -f 2)
     [[ $built == "$version" ]] || fail "$programs has version $built, and this checkout $version"
 fi
 out=${out:-$(target)/dist}
@@ -74,8 +84,8 @@ pack() { # directory, name of the archive
 make_tarball() {
     local top=eggsfs-$version
     install -D -m 755 -t "$work/$top/bin" "${all[@]/#/$programs/}"
-    cp -r --parents README.md CHANGELOG.md LICENSE docs gateways/dashboard/openapi.yaml deploy/{systemd,settings,samba,alerts.yml} \
-        deploy/monitoring/{prometheus.yml,grafana.json} deploy/container/compose.yaml deploy/kubernetes/{manifests,chart/values.yaml} \
+    cp -r --parents README.md CHANGELOG.md LICENSE docs gateways/dashboard/openapi.yaml deploy/{systemd,settings,nfs,samba,alerts.yml} \
+        deploy/monitoring/{prometheus.yml,grafana.json} deploy/container/*.yaml deploy/kubernetes/{manifests,chart/values.yaml} \
         "$work/$top"
     deploy/dist/licences.sh >"$work/$top/LICENSE.libraries"
     pack "$top" "$top-linux-$machine.tar.gz"
