@@ -128,7 +128,8 @@ impl GcRun {
         // A mistyped path must not end a pause.
         let directory = client.directory(self.path.as_bytes()).await.about(&self.path)?.inode();
         let map = heard_map(&client).await?;
-        if map.collection_paused {
+        let ends_late_locks = self.trust_clock && eggs_proto::doubt::late_locks(&map).is_some();
+        if map.collection_paused || ends_late_locks {
             client = context.new_admin(&self.secret).await?;
             let mut consent = doubts::Consent::default();
             consent.trusts_clock = self.trust_clock;
