@@ -88,7 +88,7 @@ enum Unfinished {
     Emptied { complete_at: u64 },
     #[error(
         "it belongs to the cluster from which this one was copied, or to another image of it; the bucket stays as it is. \
-         If that cluster has stopped permanently, repeat `eggsctl export add` here"
+         If that cluster has stopped permanently, repeat `eggsctl export add` here, which undoes its changes in the bucket"
     )]
     Foreign,
     #[error(transparent)]
