@@ -20,10 +20,11 @@ const CHAOS: &str = "chaosfs";
 const USAGE: &str = "usage: mount.eggsfs HOST:PORT:/PATH MOUNTPOINT [-o OPTIONS]";
 
 /// Options that are for others, for mount(8) and systemd, and those that say what mounts do anyway.
-const IGNORED: &str = "_netdev async atime auto default_permissions defaults diratime dirsync exec group lazytime noatime noauto \
-                       nodev nodiratime nofail nosuid nouser owner relatime rw user users";
-/// Those that have other names here.
-const RENAMED: &[(&str, &str)] = &[("ro", "read-only"), ("noexec", "no-exec")];
+const IGNORED: &str = "_netdev async atime auto default_permissions defaults dev diratime dirsync exec group lazytime noatime noauto \
+                       nodev nodiratime nofail nosuid nouser owner relatime rw suid user users";
+/// Those that have other names here. mount(8) does not pass on `suid` and `dev`.
+const RENAMED: &[(&str, &str)] =
+    &[("ro", "read-only"), ("noexec", "no-exec"), ("allow_suid", "suid"), ("allow_dev", "dev")];
 /// Those that promise something else than what happens.
 const REFUSED: &[(&str, &str)] = &[
     ("foreground", "mount(8) would wait until the mount ends"),
@@ -100,10 +101,6 @@ fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
     arguments.extend(line.letters.contains('v').then(|| "-v".into()));
     for options in &line.options {
         for named in options.as_bytes().split(|&byte| byte == b',') {
-            // The last word wins.
-            for (word, flag) in [("nosuid", "--suid"), ("nodev", "--dev")] {
-                arguments.retain(|given| named != word.as_bytes() || given != flag);
-            }
             arguments.extend(option(named)?);
         }
     }
@@ -181,7 +178,7 @@ mod tests {
                 "eggsctl mount --at=2026-12-01 --no-exec -- /m /a",
             ),
             ("/ /m -o metrics=127.0.0.1:9500", "eggsctl mount --metrics=127.0.0.1:9500 -- /m /"),
-            ("/ /m -o suid,dev,nosuid", "eggsctl mount --dev -- /m /"),
+            ("/ /m -o suid,allow_dev", "eggsctl mount --dev -- /m /"),
             ("h:5000 /m", "eggsctl mount --shuckle h:5000 -- /m /"),
             // As mount(8) says it for a line with `_netdev,user,nofail,noatime,nodiratime,dirsync,default_permissions`.
             (

@@ -10,8 +10,8 @@ use rustix::mount::{MountFlags, mount_remount};
 const WORDS: [(&str, &str, MountFlags); 4] = [
     ("ro", "rw", MountFlags::RDONLY),
     ("noexec", "exec", MountFlags::NOEXEC),
-    ("nosuid", "suid", MountFlags::NOSUID),
-    ("nodev", "dev", MountFlags::NODEV),
+    ("nosuid", "allow_suid", MountFlags::NOSUID),
+    ("nodev", "allow_dev", MountFlags::NODEV),
 ];
 
 /// Applies `ro`, `noexec`, `nosuid`, `nodev` and their opposites. Other options are ignored, since mount(8) repeats all that the mount
