@@ -22,6 +22,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, rustls};
+use tokio_util::sync::DropGuard;
 
 use crate::args::Settings;
 use crate::callers::{ANONYMOUS, Callers};
@@ -97,17 +98,19 @@ impl Gateway {
     pub fn spawn(self, cluster: ClientBuilder) -> Running {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
+        let installed = CancellationToken::new();
+        let installing = Some(installed.clone().drop_guard()).filter(|_| self.has_root_key());
         let task = tokio::spawn(async move {
             match stopped.run_until_cancelled(join(cluster)).await {
                 Some(Ok(client)) => {
                     tracing::info!(address = %self.address, "s3 is ready");
-                    self.serve(client, stopped).await;
+                    self.install_and_serve(client, stopped, installing).await;
                 }
                 Some(Err(error)) => tracing::error!(%error, "cannot serve S3"),
                 None => {}
             }
         });
-        Running { task, stop }
+        Running { task, stop, installed }
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -127,9 +130,19 @@ impl Gateway {
     /// Serves until `stop`. `client` has a gateway's login or the cluster secret, and is only asked for
     /// access keys.
     pub fn serve(self, client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        self.install_and_serve(client, stop, None)
+    }
+
+    fn install_and_serve(
+        self,
+        client: Client,
+        stop: CancellationToken,
+        until_installed: Option<DropGuard>,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let installing = OptionFuture::from(self.root_key.as_ref().map(|key| install(key, &client)));
             let Some(root_key) = stop.run_until_cancelled(Box::pin(installing)).await else { return };
+            drop(until_installed);
             let handler = Arc::new(Handler::new(Callers::new(client, root_key), &self.settings));
             let mut connections = JoinSet::new();
             let mut sweeps = tokio::time::interval(SILENCE_MAX);
@@ -167,9 +180,16 @@ async fn install(key: &RootKey, client: &Client) -> Installed {
 pub struct Running {
     task: JoinHandle<()>,
     stop: CancellationToken,
+    installed: CancellationToken,
 }
 
 impl Running {
+    /// Waits until the access key and the buckets of its settings exist, but only for a while, since the cluster may lack its hosts.
+    pub async fn await_buckets(&self) {
+        const WAIT_MAX: Duration = Duration::from_secs(10);
+        let _ = tokio::time::timeout(WAIT_MAX, self.installed.cancelled()).await;
+    }
+
     /// Lets its requests end.
     pub async fn stop(self) {
         self.stop.cancel();

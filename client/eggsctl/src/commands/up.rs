@@ -191,6 +191,9 @@ impl Up {
             cluster.stop().await;
             return Err(failure);
         }
+        if let Some(gateway) = &gateway {
+            gateway.await_buckets().await;
+        }
         if let Some(what) = cluster.awaited() {
             eprintln!("eggsctl: up: this host runs, but the cluster still waits for its other hosts: {what}");
         }
