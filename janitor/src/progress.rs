@@ -50,7 +50,7 @@ impl Board {
     /// The rest of a task cannot be done now, so its former rate says nothing about its end.
     pub fn stand_still(&self, kind: Kind, about: u64, now: Time) {
         if let Some(entry) = self.tasks.lock().get_mut(&(kind.into(), about)) {
-            entry.rate = Rate::new(now);
+            entry.rate = new_rate(kind, now);
         }
     }
 
@@ -88,13 +88,17 @@ fn change_in(
     let entry = tasks.entry((kind.into(), about)).or_insert_with(|| {
         let task =
             pb::JanitorTask { kind: kind.into(), about, started_at: now.0, ..pb::JanitorTask::default() };
-        Entry { task, rate: Rate::new(now) }
+        Entry { task, rate: new_rate(kind, now) }
     });
     let before = entry.task.bytes_done;
     change(&mut entry.task);
     // The registry refuses a heartbeat with texts that are too long, and would then count this janitor as away.
     entry.task.state = one_line(&entry.task.state);
     entry.rate.add(entry.task.bytes_done.saturating_sub(before), now);
+}
+
+fn new_rate(kind: Kind, now: Time) -> Rate {
+    if kind == Kind::JanitorTaskRepair { Rate::steady(now) } else { Rate::new(now) }
 }
 
 fn one_line(text: &str) -> String {

@@ -86,19 +86,29 @@ pub struct Rate {
     amount: f64,
     seconds: f64,
     at: Time,
+    is_steady: bool,
+    quiet_seconds: f64,
 }
 
 const HALF_LIFE: f64 = 5.0;
+const STEADY_HALF_LIFE: f64 = 120.0;
 
 impl Rate {
     /// Since `now`.
     pub fn new(now: Time) -> Rate {
-        Rate { amount: 0.0, seconds: 0.0, at: now }
+        Rate { at: now, ..Rate::default() }
+    }
+
+    /// A rate over minutes, for work whose steps are long and end in bursts. It begins anew when nothing was done for that long.
+    pub fn steady(now: Time) -> Rate {
+        Rate { is_steady: true, ..Rate::new(now) }
     }
 
     pub fn add(&mut self, amount: u64, now: Time) {
         let passed = now.since(self.at).as_secs_f64();
-        let keep = 0.5f64.powf(passed / HALF_LIFE);
+        self.quiet_seconds = if amount == 0 { self.quiet_seconds + passed } else { 0.0 };
+        let half_life = if self.is_steady { STEADY_HALF_LIFE } else { HALF_LIFE };
+        let keep = if self.quiet_seconds > STEADY_HALF_LIFE { 0.0 } else { 0.5f64.powf(passed / half_life) };
         self.amount = self.amount * keep + amount as f64;
         self.seconds = self.seconds * keep + passed;
         self.at = self.at.max(now);
@@ -160,6 +170,17 @@ mod tests {
         assert!(rate.per_second(Time(160 * SECOND)) < 10);
         assert_eq!(time_left(1001, 1000), Some(Duration::from_secs(2)));
         assert_eq!(time_left(1, 0), None);
+    }
+
+    #[test]
+    fn a_steady_rate_does_not_follow_bursts() {
+        let mut rate = Rate::steady(Time(0));
+        for second in 1..=600 {
+            let now = Time(second * SECOND);
+            rate.add(if second % 30 == 0 { 30_000 } else { 0 }, now);
+            assert!(second < 120 || rate.per_second(now).abs_diff(1000) < 250, "after {second} s");
+        }
+        assert_eq!(rate.per_second(Time(730 * SECOND)), 0);
     }
 
     proptest! {

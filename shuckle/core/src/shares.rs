@@ -269,7 +269,12 @@ fn whole(parts: &[Part<'_>], count: usize) -> Option<pb::JanitorTask> {
     others.iter().for_each(|part| add(&mut task, part.task));
     let mut speaker = parts.iter().find(|part| !part.task.state.is_empty());
     match task.kind() {
-        JanitorTaskRepair => task.least_redundancy = least_redundancy(first, others),
+        JanitorTaskRepair => {
+            task.least_redundancy = least_redundancy(first, others);
+            if task.least_redundancy == NOTHING_AT_RISK {
+                task.bytes_per_second = 0;
+            }
+        }
         // Its spans are the shards of a round, and the round is as far as its slowest janitor.
         JanitorTaskScrub => {
             let slowest = parts.iter().min_by_key(|part| part.task.spans_done)?;
