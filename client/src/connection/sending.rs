@@ -97,6 +97,21 @@ impl Shared {
             .filter(|(_, since)| since.elapsed() < SLOW_FOR && can_spare_host(&self.map_at_hand(), layout));
         slow.map(|(disks, _)| disks).unwrap_or_default()
     }
+
+    /// Has new blocks avoid the host of a disk. Returns false if the layout needs it, or if another host is slow already.
+    pub fn note_slow(&self, disk: BlockServiceId, layout: Layout) -> bool {
+        let (map, slow) = (self.map_at_hand(), self.slow_disks(layout));
+        let is_only = slow.is_empty() || slow.contains(&disk.0);
+        let disks = disks_of_host(&map, disk).filter(|_| is_only && can_spare_host(&map, layout));
+        let Some(disks) = disks else { return false };
+        self.sending.lock().slow = Some((disks, Instant::now()));
+        true
+    }
+}
+
+fn disks_of_host(map: &Map, one: BlockServiceId) -> Option<Vec<u64>> {
+    let host = &map.service(one)?.address;
+    Some(map.disks().filter(|(_, address)| address == host).map(|(disk, _)| disk).collect())
 }
 
 /// Whether a span can do without a host, and still survive the loss of another one.
@@ -149,9 +164,7 @@ impl Race<'_> {
             Vec::from_iter(self.runners.iter().map(|(&block, runner)| self.transfer(block, runner)));
         let behind = self.runners.values().zip(&transfers).filter(|(_, own)| own.is_far_behind(&transfers));
         let (runner, _) = behind.min_by_key(|(_, own)| own.host_bytes)?;
-        let host = &self.map.service(runner.disk)?.address;
-        let disks =
-            Vec::from_iter(self.map.disks().filter(|(_, address)| address == host).map(|(disk, _)| disk));
+        let disks = disks_of_host(&self.map, runner.disk)?;
         self.loser = Some(disks.clone());
         self.runners.clear();
         Some(disks)

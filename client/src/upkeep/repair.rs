@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::crc::{Crc, join};
+use eggs_client_core::layout::Layout;
 use eggs_client_core::read::FetchFailure;
 use eggs_client_core::span::{Body, StoredSpan};
 use eggs_client_core::write::WriteBlock;
@@ -22,6 +23,13 @@ use crate::upkeep::Upkeep;
 /// Bytes fetched at once to compute a part of a block, from all blocks together.
 const ROUND_BYTES: usize = 8 << 20;
 const ROUNDS_IN_FLIGHT: usize = 2;
+
+fn layout_of(span: &Span) -> Option<Layout> {
+    match StoredSpan::from_wire(span.clone()).ok()?.body {
+        Body::Blocks { layout, .. } => Some(layout),
+        Body::Zeros | Body::Inline(_) => None,
+    }
+}
 
 /// The result of checking a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,6 +105,16 @@ impl Upkeep {
         let block = WriteBlock::placed(placed, 1);
         let shared = &self.client.shared;
         shared.unless_silent(block.service, shared.write_block(&block, &pieces)).await
+    }
+
+    /// The disks of a slow host, if the span can do without it.
+    pub fn slow_disks(&self, span: &Span) -> Vec<u64> {
+        layout_of(span).map(|layout| self.client.shared.slow_disks(layout)).unwrap_or_default()
+    }
+
+    /// A block of the span takes far too long to reach a disk. Returns whether its host is among the [`Upkeep::slow_disks`] now.
+    pub fn note_slow(&self, span: &Span, disk: eggs_proto::BlockServiceId) -> bool {
+        layout_of(span).is_some_and(|layout| self.client.shared.note_slow(disk, layout))
     }
 
     /// From now on, block services do not count the requests of this client as those of users, and it pings less often.

@@ -24,6 +24,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The same for a span that has lost too much. Its blocks are requested only once, since most cannot be read and there
 /// may be many such spans.
 const LOST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A host is slow if one block takes longer to reach it than this, and than all the blocks took from which it was rebuilt.
+const SLOW_AFTER: Duration = Duration::from_secs(3);
+/// How often a long repair checks that it is still needed.
+const LOOK_EVERY: Duration = Duration::from_secs(3);
 
 /// Blocks that are missing or damaged, although their disk works.
 pub(crate) type Bad = BTreeSet<(BlockServiceId, BlockId)>;
@@ -191,13 +195,27 @@ async fn replace(
         let charge = context.share().charge(need.block_bytes);
         context.repair.take(charge.saturating_mul(most as u64)).await;
         let began = Instant::now();
-        let placed = place(context, key.file, &span, steps, &avoid, &only).await;
+        // Only lost blocks are in a hurry. Spreading brings them to the slow host later, if they belong there.
+        let hurries = !need.rebuild.is_empty();
+        let slow = if hurries { context.upkeep.slow_disks(&span) } else { Vec::new() };
+        let with_slow = BTreeSet::from_iter(avoid.iter().chain(&slow).copied());
+        let mut placed = place(context, key.file, &span, steps.clone(), &with_slow, &only).await;
+        let needs_slow =
+            !slow.is_empty() && placed.as_ref().is_err_and(|error| error.refusal() == Some(Refusal::NoSpace));
+        if needs_slow {
+            placed = place(context, key.file, &span, steps, &avoid, &only).await;
+        }
         // Blocks for which there is no room do not hold up the others.
         let moving = placed.as_ref().map_or(0, |(moved, _)| moved.len());
         context.repair.give_back(charge.saturating_mul((most - moving) as u64));
         let (moved, placement) = placed?;
         let all = moved.len() == most;
-        let swapped = match write_all(context, key.file, &span, &placement, &need).await {
+        let may_leave = hurries && attempt == 1 && !needs_slow;
+        let written = tokio::select! {
+            written = write_all(context, key.file, &span, &placement, &need, may_leave) => written,
+            () = until_changed(context, key, &span), if attempt < TRIES => Err(Failed::Left),
+        };
+        let swapped = match written {
             Ok(proofs) => {
                 let swap = pb::SwapBlocks { eden: placement.file, cookie: placement.cookie, proofs };
                 let swapped = context.upkeep.swap_blocks(key.file.shard(), vec![swap]).await?;
@@ -221,6 +239,7 @@ async fn replace(
                     tracing::debug!(%error, "copies not abandoned; their deadline will");
                 }
                 match failed {
+                    Failed::Left => {}
                     Failed::Span(_) if attempt < TRIES && has_changed(context, key, &span).await => {}
                     Failed::Block(service, why) if attempt < TRIES => {
                         tracing::warn!(file = %key.file, block_service = %BlockServiceId(service), why, "copy not written; placing it elsewhere");
@@ -239,6 +258,15 @@ async fn replace(
         }
     }
     Ok(Fixed::default())
+}
+
+async fn until_changed(context: &Context, key: SpanKey, span: &Span) {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        if has_changed(context, key, span).await {
+            return;
+        }
+    }
 }
 
 /// Whether another janitor has been quicker.
@@ -273,6 +301,8 @@ async fn change_copy(
 }
 
 enum Failed {
+    /// The copies were given up, because their host is slow or the span has changed.
+    Left,
     /// A block service does not accept its copy.
     Block(u64, String),
     Span(ClientError),
@@ -330,12 +360,14 @@ fn blocks_of(span: &Span, indexes: &[u32]) -> Vec<(BlockServiceId, BlockId)> {
 }
 
 /// Writes one block after the other, so that a span never has more than one in memory, however many it has lost.
+/// `may_leave`: it gives up if a host is slow.
 async fn write_all(
     context: &Context,
     file: InodeId,
     span: &Span,
     placement: &Placement,
     need: &Need,
+    may_leave: bool,
 ) -> Result<Vec<bytes::Bytes>, Failed> {
     let (block_bytes, patience) = (need.block_bytes, if need.lost() { Duration::ZERO } else { TIMEOUT });
     let mut proofs = Vec::with_capacity(placement.blocks.len());
@@ -346,7 +378,14 @@ async fn write_all(
         let pieces = if need.lost() { within(LOST_TIMEOUT, reading).await } else { reading.await };
         let pieces = pieces.map_err(Failed::Span)?;
         let read = began.elapsed();
-        let written = context.upkeep.write_placed(placed, pieces).await;
+        let is_slow = async {
+            tokio::time::sleep(read.max(SLOW_AFTER)).await;
+            context.upkeep.note_slow(span, BlockServiceId(placed.block_service))
+        };
+        let written = tokio::select! {
+            written = context.upkeep.write_placed(placed, pieces) => written,
+            true = is_slow, if may_leave => return Err(Failed::Left),
+        };
         proofs.push(written.map_err(|why| Failed::Block(placed.block_service, why))?);
         context.bytes_moved.fetch_add(block_bytes, Ordering::Relaxed);
         record(block_bytes, read, began.elapsed());
