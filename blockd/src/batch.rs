@@ -294,7 +294,7 @@ fn erase_blocks(store: &Arc<Store>, requests: Vec<pb::EraseBlock>) -> Answers<ma
 
 fn check_blocks(store: &Arc<Store>, blocks: Vec<pb::ExpectedBlock>, deadline: Instant) -> Answers<()> {
     let check = |expected: &pb::ExpectedBlock| {
-        store.read(BlockId(expected.block))?.check(expected.size, expected.crc)
+        store.read(BlockId(expected.block))?.check_reloaded(expected.size, expected.crc)
     };
     let mut answers = Vec::with_capacity(blocks.len());
     let mut rest = &blocks[..];
@@ -304,6 +304,7 @@ fn check_blocks(store: &Arc<Store>, blocks: Vec<pb::ExpectedBlock>, deadline: In
             rest.iter().take(SWEEP_BLOCKS_MAX).take_while(|block| block.size <= SWEEP_BLOCK_BYTES_MAX);
         let sweep;
         (sweep, rest) = rest.split_at(if store.is_hard_disk() { short.count().max(1) } else { 1 });
+        store.reload(sweep.iter().map(|expected| BlockId(expected.block)));
         answers.extend(in_disk_order(store, sweep, |expected| expected.block, check));
     }
     answers.resize_with(blocks.len(), || None);

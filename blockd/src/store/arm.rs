@@ -10,12 +10,16 @@ use eggs_proto::limits::CLASS_HDD;
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::Advice;
 
+use super::read::StoredBlock;
+use super::segment::WHOLE_BYTES_MAX;
 use super::{DiskFile, Store};
 
 /// What is read after one seek. That takes about 20 ms.
 pub(super) const STEP_BYTES: u32 = 4 << 20;
 /// Ranges from this length on wait for their turn.
 const LONG_BYTES: u32 = 512 << 10;
+/// A gap of up to this length is quicker to read than to skip.
+const GAP_BYTES_MAX: u32 = 512 << 10;
 /// One is being read, and the disk knows the next.
 const LONG_READS_MAX: u64 = 2;
 /// The kernel cuts an advice down to the longest request of the disk or its read-ahead, which is rarely less than this.
@@ -57,6 +61,25 @@ impl Store {
         self.identity().storage_class == CLASS_HDD
     }
 
+    /// Has a hard disk read short records that lie close together with one request.
+    pub(super) fn load_neighbours(&self, places: impl Iterator<Item = Location>) {
+        if !self.is_hard_disk() {
+            return;
+        }
+        for (number, range) in runs(places.filter(|place| place.size <= WHOLE_BYTES_MAX).collect()) {
+            if let Ok(Some(segment)) = self.segment_if_there(number) {
+                self.load(&segment.file, range);
+            }
+        }
+    }
+
+    /// Makes the next reads of these blocks show what the disk has, and not what was in memory.
+    pub fn reload(&self, blocks: impl Iterator<Item = eggs_proto::BlockId>) {
+        let stored = blocks.filter_map(|block| self.read(block).ok());
+        let places = Vec::from_iter(stored.inspect(StoredBlock::forget_cached).map(|block| block.place()));
+        self.load_neighbours(places.into_iter());
+    }
+
     /// Brings a range of a segment into the page cache. Errors are left to the read that follows.
     pub(super) fn load(&self, file: &DiskFile, range: Range<u32>) {
         let is_long = range.len() >= LONG_BYTES as usize;
@@ -77,6 +100,23 @@ impl Store {
     }
 }
 
+/// Ranges of segments that cover the records, each of one step at most.
+fn runs(mut places: Vec<Location>) -> Vec<(u32, Range<u32>)> {
+    places.sort_unstable_by_key(|place| (place.segment, place.offset));
+    let mut runs = Vec::<(u32, Range<u32>)>::new();
+    for place in places {
+        let end = place.extent().end;
+        let reaches = |run: &Range<u32>| {
+            place.offset.saturating_sub(run.end) <= GAP_BYTES_MAX && end - run.start <= STEP_BYTES
+        };
+        match runs.last_mut() {
+            Some((segment, run)) if *segment == place.segment && reaches(run) => run.end = end,
+            _ => runs.push((place.segment, place.offset..end)),
+        }
+    }
+    runs
+}
+
 /// What to read of a record for `wanted` bytes of its block, as offsets in the segment. Its checksums lie just before its first step. A long
 /// read goes on to the end of its step, since its reader will ask for that next. So does one at the start of a block of a photo's size.
 pub(super) fn worth_reading(place: Location, wanted: Range<u32>) -> Range<u32> {
@@ -90,6 +130,19 @@ pub(super) fn worth_reading(place: Location, wanted: Range<u32>) -> Range<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn neighbours_are_read_together() {
+        let place = |(segment, kib): (u32, u32)| Location { segment, offset: kib << 10, size: 100, crc: 0 };
+        let starts = |places| {
+            Vec::from_iter(runs(places).into_iter().map(|(segment, run)| (segment, run.start >> 10)))
+        };
+        assert_eq!(
+            starts([(1, 400), (2, 0), (1, 0), (1, 1000)].map(place).to_vec()),
+            [(1, 0), (1, 1000), (2, 0)]
+        );
+        assert_eq!(starts((0..6000).map(|kib| place((1, kib))).collect()), [(1, 0), (1, 4096)]);
+    }
 
     #[test]
     fn long_reads_and_short_blocks_are_read_further_than_asked() {

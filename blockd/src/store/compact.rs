@@ -123,6 +123,7 @@ impl Store {
         from: &Arc<Segment>,
         blocks: Vec<(BlockId, Location)>,
     ) -> Result<u64, StoreError> {
+        self.load_neighbours(blocks.iter().map(|&(_, place)| place));
         // Blocks that are being written again or erased are left for the next time.
         let mut claims = Vec::new();
         let mut small = Vec::new();

@@ -391,6 +391,8 @@ impl Store {
         if going.is_empty() {
             return;
         }
+        // The kernel reads the page of a header before it changes it.
+        self.load_neighbours(going.iter().map(|&(_, _, place, _)| Location { size: 0, ..place }));
         // The headers come first, because a reader of the segments alone must notice the erasure, too, sooner or later
         // (BL-11).
         for (_, block, place, segment) in &going {

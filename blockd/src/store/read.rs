@@ -210,13 +210,18 @@ impl StoredBlock<'_> {
     /// # Errors
     /// The same, and `WrongSize` or `WrongCrc` if it is another block than expected.
     pub fn check(&self, size: u32, crc: u32) -> Result<(), StoreError> {
+        self.forget_cached();
+        self.check_reloaded(size, crc)
+    }
+
+    /// The same after [`Store::reload`].
+    pub(crate) fn check_reloaded(&self, size: u32, crc: u32) -> Result<(), StoreError> {
         if self.place.size != size {
             return Err(BlockError::WrongSize.into());
         }
         if self.place.crc != crc {
             return Err(BlockError::WrongCrc.into());
         }
-        self.forget_cached();
         self.verify()
     }
 
