@@ -84,8 +84,11 @@ impl Service {
                 let _held = &memory;
                 read_ranges(store, &meter, ranges)
             };
-            let in_bucket: InBucket<_, _> =
-                |bucket, range| Box::pin(bucket.fetch_range(range).map_ok(|data| (data, None)));
+            let in_bucket: InBucket<_, _> = |bucket, range| {
+                Box::pin(
+                    bucket.fetch_range(range).map_ok(|data| range_of(crc32fast::hash(&data), data, None)),
+                )
+            };
             Ok(all(self
                 .by_disk(request.ranges, |range| range.block_service, Work::Read, work, in_bucket)
                 .await))
@@ -251,25 +254,24 @@ fn write_blocks(store: &Arc<Store>, meter: &Meter, blocks: Vec<pb::WholeBlock>) 
     answers
 }
 
-fn read_ranges(
-    store: &Arc<Store>,
-    meter: &Meter,
-    ranges: Vec<pb::BlockRange>,
-) -> Answers<(Bytes, Option<pb::RestOfCell>)> {
+fn read_ranges(store: &Arc<Store>, meter: &Meter, ranges: Vec<pb::BlockRange>) -> Answers<pb::FetchedRange> {
     let mut bytes = 0;
     let blocks = ranges.len();
     let read = |range: &pb::BlockRange| {
         let block = store.read(BlockId(range.block))?;
         check_range(block.size(), range.offset, range.length)?;
-        let (data, rest) = match block.read_in_cell(range.offset, range.length, range.cell_size)? {
-            Some((data, rest)) => (data, Some(rest)),
-            None => (block.read_at(range.offset, range.length)?, None),
-        };
+        let fetched =
+            if let Some((data, rest)) = block.read_in_cell(range.offset, range.length, range.cell_size)? {
+                range_of(crc32fast::hash(&data), data, Some(rest))
+            } else {
+                let (data, crc) = block.read_summed(range.offset, range.length, 0)?;
+                range_of(crc, data, None)
+            };
         if (range.offset, range.length) == (0, block.size()) {
-            block.check_crc(crc32fast::hash(&data))?;
+            block.check_crc(fetched.crc)?;
         }
-        bytes += data.len() as u64;
-        Ok((data, rest))
+        bytes += u64::from(range.length);
+        Ok(fetched)
     };
     let answers = in_disk_order(store, &ranges, |range| range.block, read);
     telemetry::read(&meter.read_bytes, store.identity().service, blocks as u64, bytes);
@@ -341,12 +343,17 @@ fn proven(answer: Answer<mac::Mac>) -> pb::ProvenBlock {
     pb::ProvenBlock { result: Some(result) }
 }
 
-fn fetched(answer: Answer<(Bytes, Option<pb::RestOfCell>)>) -> pb::FetchedRange {
-    use pb::fetched_range::Result::{Data, Error};
-    match answer {
-        Ok((data, rest)) => pb::FetchedRange { crc: crc32fast::hash(&data), rest, result: Some(Data(data)) },
-        Err(refusal) => pb::FetchedRange { crc: 0, rest: None, result: Some(Error(refusal.into())) },
-    }
+fn range_of(crc: u32, data: Bytes, rest: Option<pb::RestOfCell>) -> pb::FetchedRange {
+    pb::FetchedRange { crc, rest, result: Some(pb::fetched_range::Result::Data(data)) }
+}
+
+fn fetched(answer: Answer<pb::FetchedRange>) -> pb::FetchedRange {
+    use pb::fetched_range::Result::Error;
+    answer.unwrap_or_else(|refusal| pb::FetchedRange {
+        crc: 0,
+        rest: None,
+        result: Some(Error(refusal.into())),
+    })
 }
 
 /// Runs a request and counts it. Returns the parts of its reply: the refusal of the whole, or a result for each block.

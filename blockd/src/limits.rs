@@ -2,8 +2,8 @@
 //!
 //! - connections: `CONNECTION_WINDOW` (8 MiB, `eggs_daemon::server`) for each that sends more than the disks take. Its
 //!   requests wait there for a place;
-//! - blocks being written: min(32 `n`, [`WRITES_MAX`]) × ([`PIECES_QUEUED`] + 2) megabytes, for the pieces that are
-//!   queued, being received and being written. Pieces of our clients are shorter. This includes small blocks that are
+//! - blocks being written: min(32 `n`, [`WRITES_MAX`]) × ([`PIECES_QUEUED`] + 3) megabytes, for the pieces that are
+//!   queued, being received, being aligned and being written. Pieces of our clients are shorter. This includes small blocks that are
 //!   being gathered (256 KiB each) and the checksums of large ones (128 KiB);
 //! - blocks being read: min(32 `n`, [`READS_MAX`]) × ([`PIECES_QUEUED`] + 2) × [`READ_PIECE_BYTES`], and 2 MiB for each
 //!   stream that a connection has not sent yet;

@@ -7,6 +7,7 @@ use eggs_proto::limits::{BLOCK_BYTES_MAX, DATA_MESSAGE_BYTES, PROTOCOL_VERSION, 
 use eggs_proto::{BlockError, BlockId, BlockServiceId, ClusterId, mac, pb};
 
 use crate::identity::Identity;
+use crate::record::PageSums;
 use crate::record::record_bytes_max;
 
 /// The part of a disk that is kept free is 1/64 of it …
@@ -158,12 +159,17 @@ pub struct Receiving {
     size: u32,
     crc: u32,
     received: u32,
-    hasher: crc32fast::Hasher,
+    sums: PageSums,
 }
 
 impl Receiving {
+    /// For a block that is stored without the checksums of its pages.
     pub fn new(size: u32, crc: u32) -> Receiving {
-        Receiving { size, crc, received: 0, hasher: crc32fast::Hasher::new() }
+        Receiving { size, crc, received: 0, sums: PageSums::new(BlockId(0), 0) }
+    }
+
+    pub fn of(&WriteAdmission { block, size, crc, .. }: &WriteAdmission) -> Receiving {
+        Receiving { size, crc, received: 0, sums: PageSums::new(block, size) }
     }
 
     /// Adds the next piece.
@@ -179,7 +185,7 @@ impl Receiving {
             return Err(BlockError::WrongSize);
         }
         self.received += piece.len() as u32;
-        self.hasher.update(piece);
+        self.sums.push(piece);
         Ok(())
     }
 
@@ -192,7 +198,7 @@ impl Receiving {
             return Err(BlockError::WrongSize);
         }
         self.received = self.size;
-        self.hasher.update(bytes);
+        self.sums.push(bytes);
         Ok(())
     }
 
@@ -206,13 +212,21 @@ impl Receiving {
     /// # Errors
     /// `WrongSize` if bytes are missing, `WrongCrc`.
     pub fn finish(self) -> Result<(), BlockError> {
+        self.into_sums().map(drop)
+    }
+
+    /// The same, and returns the checksums of its pages in their stored form.
+    ///
+    /// # Errors
+    /// As [`Receiving::finish`].
+    pub fn into_sums(self) -> Result<Vec<u8>, BlockError> {
         if self.missing() > 0 {
             return Err(BlockError::WrongSize);
         }
-        if self.hasher.finalize() != self.crc {
+        if self.sums.crc() != self.crc {
             return Err(BlockError::WrongCrc);
         }
-        Ok(())
+        Ok(self.sums.finish())
     }
 }
 

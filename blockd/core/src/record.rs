@@ -325,6 +325,13 @@ impl PageSums {
         self.page.extend_from_slice(whole.remainder());
     }
 
+    /// The ordinary CRC-32 of all bytes so far. Only those of an unfinished page are hashed for it.
+    pub fn crc(&self) -> u32 {
+        let mut hasher = crc32fast::Hasher::new_with_initial(crc_of_pages(0, self.block, 0, &self.sums));
+        hasher.update(&self.page);
+        hasher.finalize()
+    }
+
     /// The checksums in their stored form.
     pub fn finish(mut self) -> Vec<u8> {
         if !self.page.is_empty() {

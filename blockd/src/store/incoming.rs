@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use eggs_blockd_core::record::{PageSums, record_bytes_max};
+use eggs_blockd_core::record::record_bytes_max;
 use eggs_blockd_core::{Location, Receiving, Record, WriteAdmission};
 use eggs_proto::{BlockError, BlockId, mac};
 
+use super::direct::DirectWriter;
 use super::segment::{Hold, Segment, WHOLE_BYTES_MAX, Whole};
 use super::{Claim, Promise, Store, StoreError, io_error};
 
@@ -28,7 +29,6 @@ pub struct Incoming {
     store: Arc<Store>,
     admission: WriteAdmission,
     receiving: Receiving,
-    sums: PageSums,
     coming: Coming,
     claim: Claim,
 }
@@ -48,6 +48,7 @@ pub(super) struct Streamed {
     pub hold: Hold,
     record: Record,
     pub place: Location,
+    direct: Option<DirectWriter>,
     kept: bool,
 }
 
@@ -78,8 +79,7 @@ impl Store {
         };
         Ok(Begun::Arriving(Box::new(Incoming {
             store: Arc::clone(self),
-            receiving: Receiving::new(admission.size, admission.crc),
-            sums: PageSums::new(admission.block, admission.size),
+            receiving: Receiving::of(&admission),
             admission,
             coming,
             claim,
@@ -140,15 +140,10 @@ impl Store {
         data: &Bytes,
     ) -> Result<Option<(Claim, Vec<u8>)>, StoreError> {
         let claim = Claim::take(self, admission.block)?;
-        let mut receiving = Receiving::new(admission.size, admission.crc);
+        let mut receiving = Receiving::of(admission);
         receiving.push_all(data)?;
-        receiving.finish()?;
-        if self.stored(admission)? {
-            return Ok(None);
-        }
-        let mut sums = PageSums::new(admission.block, admission.size);
-        sums.push(data);
-        Ok(Some((claim, sums.finish())))
+        let sums = receiving.into_sums()?;
+        Ok((!self.stored(admission)?).then_some((claim, sums)))
     }
 
     fn write_whole(self: &Arc<Self>, blocks: &[Whole]) -> Result<(), StoreError> {
@@ -225,7 +220,6 @@ impl Incoming {
     pub fn append(&mut self, piece: &Bytes) -> Result<(), StoreError> {
         let offset = self.admission.size - self.receiving.missing();
         self.receiving.push(piece)?;
-        self.sums.push(piece);
         match &mut self.coming {
             Coming::Gathered(bytes, _) => bytes.extend_from_slice(piece),
             Coming::Streamed(streamed) => streamed.write(offset, piece)?,
@@ -243,9 +237,8 @@ impl Incoming {
     /// # Errors
     /// `WrongSize`, `WrongCrc`, or those of the disk; the block is not stored then.
     pub fn finish(self) -> Result<mac::Mac, StoreError> {
-        let Incoming { store, admission, receiving, sums, coming, claim } = self;
-        receiving.finish()?;
-        let sums = sums.finish();
+        let Incoming { store, admission, receiving, coming, claim } = self;
+        let sums = receiving.into_sums()?;
         match coming {
             Coming::Gathered(bytes, promise) => {
                 let whole = Whole { record: record_of(&admission), data: bytes.into(), sums };
@@ -265,7 +258,8 @@ impl Streamed {
     /// Allocates room for a record. So a full disk refuses it before the data arrives, and the block lies in one piece.
     pub fn begin(store: &Arc<Store>, record: Record) -> Result<Streamed, StoreError> {
         let (hold, place) = store.large.reserve(store, record)?;
-        let streamed = Streamed { store: Arc::clone(store), hold, record, place, kept: false };
+        let direct = DirectWriter::open(store, &hold.segment, place);
+        let streamed = Streamed { store: Arc::clone(store), hold, record, place, direct, kept: false };
         let extent = place.extent();
         streamed
             .hold
@@ -276,9 +270,12 @@ impl Streamed {
         Ok(streamed)
     }
 
-    /// Writes bytes of the block at `offset`.
+    /// Writes the next bytes of the block, which are at `offset`.
     pub fn write(&mut self, offset: u32, bytes: &[u8]) -> Result<(), StoreError> {
         let (file, data_at) = (&self.hold.segment.file, self.place.extent().data_at);
+        if let Some(direct) = &mut self.direct {
+            return direct.write(file, bytes).map_err(io_error("write a block"));
+        }
         let at = data_at + offset;
         file.write_all(bytes, at.into()).map_err(io_error("write a block"))?;
         let step_at = |at: u32| data_at.max(at - at % WRITEBACK_BYTES);
@@ -291,6 +288,9 @@ impl Streamed {
 
     /// Writes the checksums after all bytes, and makes the record durable. Then it is complete.
     pub fn finish(&mut self, sums: &[u8]) -> Result<(), StoreError> {
+        if let Some(mut direct) = self.direct.take() {
+            direct.flush(&self.hold.segment.file).map_err(io_error("write a block"))?;
+        }
         let at = u64::from(self.place.extent().sums_at());
         self.hold.segment.file.write_all(sums, at).map_err(io_error("write a block"))?;
         self.hold.segment.sync(&self.store)?;

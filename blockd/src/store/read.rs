@@ -192,17 +192,17 @@ impl StoredBlock<'_> {
             Ok(_) => return Err(self.corrupt("its header is of another block")),
             Err(error) => return Err(self.corrupt(&error.to_string())),
         }
-        let mut hasher = crc32fast::Hasher::new();
+        let mut crc = 0;
         let mut offset = 0;
         while offset < self.place.size {
             if offset.is_multiple_of(STEP_BYTES) {
                 self.load(offset, STEP_BYTES);
             }
             let length = VERIFY_BYTES.min(self.place.size - offset);
-            hasher.update(&self.read_at(offset, length)?);
+            (_, crc) = self.read_summed(offset, length, crc)?;
             offset += length;
         }
-        self.check_crc(hasher.finalize())
+        self.check_crc(crc)
     }
 
     /// Like [`StoredBlock::verify`], but from the disk itself. Also checks that it is the expected block.
