@@ -21,6 +21,7 @@ use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use tokio::net::TcpStream;
+use tokio_rustls::rustls::CipherSuite;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring as with_ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -29,13 +30,15 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 use crate::buffered::Buffered;
 use crate::web_certificate::{BrowserCertificate, ByProtocol};
 
-/// The ciphers of TLS.
+/// The ciphers of TLS. AES-128 comes first: it is the fastest, and as strong as the keys of the certificates.
 #[expect(
     deprecated,
     reason = "the provider with post-quantum key exchange takes many times as long to build"
 )]
 pub(crate) fn provider() -> CryptoProvider {
-    with_ring::default_provider()
+    let mut provider = with_ring::default_provider();
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
 }
 
 /// What the authority's key is derived for. Hosts of different versions must derive the same key.
