@@ -106,6 +106,14 @@ impl StoredSpan {
         }
     }
 
+    /// The CRC of a range of the span, if that is exactly one cell.
+    pub fn cell_crc(&self, offset: usize, length: usize) -> Option<u32> {
+        let Body::Blocks { layout, blocks } = &self.body else { return None };
+        let is_cell = length == layout.cell_size() && offset.is_multiple_of(length);
+        let number = is_cell.then(|| offset / length)?;
+        blocks.get(number % layout.data())?.cell_crcs.get(number / layout.data()).copied()
+    }
+
     /// The offset of the first byte after the span.
     pub fn end(&self) -> u64 {
         self.offset + u64::from(self.size)

@@ -34,21 +34,23 @@ pub(crate) type Ranges = VecDeque<(InodeId, Range<u64>)>;
 /// A part of what was read.
 #[derive(Debug)]
 pub(crate) enum Chunk {
-    Bytes(Bytes),
+    /// With their CRC, if they are a cell, which has been compared with it.
+    Bytes(Bytes, Option<u32>),
     Hole(u64),
 }
 
 impl Chunk {
     pub fn sum(&self) -> Crc {
         match self {
-            Chunk::Bytes(bytes) => Crc::of(bytes),
+            Chunk::Bytes(bytes, Some(crc)) => Crc::new(*crc, bytes.len() as u64),
+            Chunk::Bytes(bytes, None) => Crc::of(bytes),
             Chunk::Hole(length) => Crc::of_zeros(*length),
         }
     }
 
     pub fn into_bytes(self) -> Bytes {
         match self {
-            Chunk::Bytes(bytes) => bytes,
+            Chunk::Bytes(bytes, _) => bytes,
             Chunk::Hole(length) => BytesMut::zeroed(length as usize).freeze(),
         }
     }
@@ -184,7 +186,14 @@ impl Resolver {
         for (extent, bytes) in extents.iter().zip(contents) {
             match extent {
                 Extent::Hole(length) => chunks.push(Chunk::Hole(*length)),
-                Extent::Stored(_) => chunks.extend(bytes.into_iter().map(Chunk::Bytes)),
+                Extent::Stored(SpanRange { span, range, .. }) => {
+                    let mut offset = range.start as usize;
+                    for piece in bytes {
+                        let crc = span.cell_crc(offset, piece.len());
+                        offset += piece.len();
+                        chunks.push(Chunk::Bytes(piece, crc));
+                    }
+                }
             }
         }
         Ok(chunks)

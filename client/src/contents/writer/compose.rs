@@ -361,7 +361,7 @@ impl FileWriter {
     async fn copy_some(&mut self, resolver: &Resolver, ranges: &mut Ranges) -> Result<()> {
         for chunk in resolver.read_some(ranges, BATCH_BYTES).await? {
             match chunk {
-                Chunk::Bytes(bytes) => self.write(&bytes).await?,
+                Chunk::Bytes(bytes, _) => self.write(&bytes).await?,
                 Chunk::Hole(length) => self.write_zeros(length).await?,
             }
         }

@@ -68,7 +68,7 @@ impl FileWriter {
             for chunk in chunks {
                 match chunk {
                     Chunk::Hole(length) => hole += length,
-                    Chunk::Bytes(bytes) => {
+                    Chunk::Bytes(bytes, _) => {
                         self.write_zeros(std::mem::take(&mut hole)).await?;
                         self.write(&bytes).await?;
                     }
