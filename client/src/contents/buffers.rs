@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 /// The allocator reuses shorter buffers well.
 const KEPT_BYTES_MIN: usize = 1 << 20;
-/// All kept buffers together: those of one writer with the default policies.
-const POOL_BYTES_MAX: usize = 192 << 20;
+/// All kept buffers together: those of three writers with the default policies.
+const POOL_BYTES_MAX: usize = 576 << 20;
 /// A buffer is freed if no writer takes it for this long.
 const KEPT_FOR: Duration = Duration::from_secs(3);
 /// A buffer may be longer than its taker needs by this part, since gateways budget only what is needed.
@@ -108,7 +108,7 @@ mod tests {
         let (one, other) = (pool.take(64 * MIB).unwrap(), pool.take(60 * MIB).unwrap());
         assert_ne!(one.as_ptr(), other.as_ptr());
         assert!(pool.take(8 * MIB).is_none(), "far too long");
-        assert_eq!(pool.bytes(), 0, "it has made room for the new buffer");
+        assert_eq!(pool.bytes(), POOL_BYTES_MAX - 3 * 64 * MIB, "it has made room for the new buffer");
     }
 
     #[test]

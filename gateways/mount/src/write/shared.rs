@@ -31,7 +31,10 @@ use crate::write::staging::Staging;
 /// Longer files are sent to the cluster while they are written.
 const STREAM_AFTER: u64 = 16 << 20;
 /// Files that are sent to the cluster while they are written. Each has up to two spans with their parity in memory, 192 MiB by default.
-const STREAMS_MAX: usize = 2;
+const STREAMS_MIN: u64 = 2;
+const STREAMS_MAX: u64 = 16;
+/// Within these bounds, there is a stream for each such part of the host's memory, or of the staging size if that is less.
+const BYTES_PER_STREAM: u64 = 2 << 30;
 /// Of files that are published when they are closed: MiB of contents in memory, two spans of the default length. A longer file counts as
 /// long as this.
 const UPLOADS_MIB: u32 = 128;
@@ -118,6 +121,8 @@ impl Shared {
         more: MoreOptions,
     ) -> Arc<Shared> {
         let limit = options.stage.limit;
+        let streams =
+            (limit.min(eggs_daemon::memory::of_host()) / BYTES_PER_STREAM).clamp(STREAMS_MIN, STREAMS_MAX);
         let warnings = watch::Sender::default();
         Arc::new(Shared {
             client,
@@ -137,7 +142,7 @@ impl Shared {
             policies: Mutex::default(),
             links: Mutex::default(),
             started: Instant::now(),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            streams: Arc::new(Semaphore::new(streams as usize)),
             streamed: AtomicU64::new(0),
             uploads: Arc::new(Semaphore::new(UPLOADS_MIB as usize)),
             moved: Arc::default(),

@@ -165,6 +165,18 @@ impl Sources {
         stage.read(range.clone(), recent).await
     }
 
+    /// As [`Sources::read`], but what a stage has in memory is not put together.
+    pub async fn pieces(&self, parts: &[Part], recent: &RecentChunks) -> Result<Vec<Bytes>, Failure> {
+        if let [Part { range, source }] = parts
+            && let Origin::Stage(stage) = source.origin
+            && let Some(stage) = self.stages.get(&stage)
+            && let Some(pieces) = stage.pieces(&(source.at..source.at + (range.end - range.start)))
+        {
+            return Ok(pieces);
+        }
+        Ok(vec![self.read(parts, recent).await?])
+    }
+
     /// Puts parts together that follow each other.
     pub async fn read(&self, parts: &[Part], recent: &RecentChunks) -> Result<Bytes, Failure> {
         let mut fetched = Vec::new();

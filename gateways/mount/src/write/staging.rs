@@ -1,11 +1,12 @@
 //! Keeps written bytes on this host until they are published.
 //!
-//! What programs have written and no published version has is in a [`Stage`]: in memory while it is little, then in a sparse file of
+//! What programs have written and no published version has is in a [`Stage`]: in memory while there is room, then in a sparse file of
 //! this host's disk. All stages of a mount share one budget for each (MT-12). A write beyond it is refused with ENOSPC.
 //!
 //! If the `disk` fails, all later writes of the stage go to its `overflow`, which covers the earlier ones.
 
 pub(crate) mod disk;
+mod memory;
 pub(crate) mod overflow;
 
 use std::fs::{self, DirBuilder, File};
@@ -26,14 +27,19 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use self::disk::{Disk, has_lost_pages};
+use self::memory::Memory;
 use self::overflow::{Chunk, Overflow};
 use super::recent::RecentChunks;
 use crate::backend::errors::Failure;
 
-/// A stage with more bytes, or with a gap, is a file.
-const MEMORY_BYTES_MAX: usize = 256 << 10;
-/// Of all stages together.
-const MEMORY_BYTES_TOTAL: u64 = 64 << 20;
+/// A stage with more bytes, or with a gap, is a file. One that is written in order becomes a stream before.
+const MEMORY_BYTES_MAX: u64 = 32 << 20;
+/// Stages up to this length have some memory that longer ones cannot take.
+const SHORT_BYTES_MAX: u64 = 256 << 10;
+const SHORT_BYTES_TOTAL: u64 = 64 << 20;
+/// Longer stages get at most this part of the host's memory and of the staging size, and at most this much.
+const LONG_SHARE: u64 = 32;
+const LONG_BYTES_TOTAL: u64 = 1 << 30;
 /// What `st_blocks` counts.
 const BLOCK_BYTES: u64 = 512;
 /// Extents of an overflow that one read fetches at a time.
@@ -45,6 +51,8 @@ pub(crate) struct Staging {
     disk: Disk,
     /// Bytes on disk or in overflows, of all stages together.
     limit: u64,
+    /// Bytes in memory from which only short stages may grow there.
+    memory_limit: u64,
     on_disk: AtomicU64,
     in_memory: AtomicU64,
     /// The memory of overflows.
@@ -68,7 +76,7 @@ pub(crate) struct Stage {
 
 #[derive(Debug)]
 enum Storage {
-    Memory { start: u64, bytes: Vec<u8> },
+    Memory(Memory),
     File(Arc<File>),
 }
 
@@ -92,13 +100,22 @@ impl Staging {
     /// Stages with `limit` bytes on disk, in a directory that is made when it is needed. It must not be in a mount of ours (MT-11).
     pub fn new(directory: PathBuf, limit: u64, grace: Duration) -> Arc<Staging> {
         let [on_disk, in_memory, in_chunks, files] = [const { AtomicU64::new(0) }; 4];
-        Arc::new(Staging { disk: Disk::new(directory, grace), limit, on_disk, in_memory, in_chunks, files })
+        let memory_limit = LONG_BYTES_TOTAL.min(limit.min(eggs_daemon::memory::of_host()) / LONG_SHARE);
+        Arc::new(Staging {
+            disk: Disk::new(directory, grace),
+            limit,
+            memory_limit,
+            on_disk,
+            in_memory,
+            in_chunks,
+            files,
+        })
     }
 
     pub fn stage(self: &Arc<Self>) -> Arc<Stage> {
         Arc::new(Stage {
             staging: Arc::clone(self),
-            storage: Mutex::new(Storage::Memory { start: 0, bytes: Vec::new() }),
+            storage: Mutex::new(Storage::Memory(Memory::default())),
             stored: Mutex::default(),
             has_lost_pages: Mutex::default(),
             overflow: Mutex::default(),
@@ -110,9 +127,9 @@ impl Staging {
         self.on_disk.load(Ordering::Relaxed) > self.limit / 2
     }
 
-    fn free_memory(&self, bytes: &[u8]) {
-        self.in_memory.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
-        staged("memory").decrement(bytes.len() as f64);
+    fn free_memory(&self, memory: &Memory) {
+        self.in_memory.fetch_sub(memory.bytes(), Ordering::Relaxed);
+        staged("memory").decrement(memory.bytes() as f64);
     }
 
     /// A file without a name, so that nothing is left of it when the process ends.
@@ -179,41 +196,32 @@ impl Stage {
     }
 
     /// Keeps bytes in memory, if they are next to those that are there, and there is room.
-    fn keep(&self, at: u64, data: &[u8]) -> bool {
+    fn keep(&self, at: u64, data: &Bytes) -> bool {
         let mut storage = self.storage.lock();
-        let Storage::Memory { start, bytes } = &mut *storage else { return false };
-        if bytes.is_empty() {
-            *start = at;
-        }
-        let Some(from) = at.checked_sub(*start).and_then(|from| usize::try_from(from).ok()) else {
-            return false;
-        };
-        let end = from.saturating_add(data.len());
-        if from > bytes.len() || end > MEMORY_BYTES_MAX {
+        let Storage::Memory(memory) = &mut *storage else { return false };
+        let Some(more) = memory.growth(at, data.len()) else { return false };
+        let bytes = memory.bytes() + more;
+        let limit = self.staging.memory_limit + if bytes <= SHORT_BYTES_MAX { SHORT_BYTES_TOTAL } else { 0 };
+        if bytes > MEMORY_BYTES_MAX || more > 0 && !charge(&self.staging.in_memory, more, limit) {
             return false;
         }
-        if end > bytes.len() {
-            let more = (end - bytes.len()) as u64;
-            if !charge(&self.staging.in_memory, more, MEMORY_BYTES_TOTAL) {
-                return false;
-            }
-            bytes.resize(end, 0);
-            staged("memory").increment(more as f64);
-        }
-        bytes[from..end].copy_from_slice(data);
+        staged("memory").increment(more as f64);
+        memory.write(at, data.clone());
         true
     }
 
     /// The file of this stage. What was in memory goes there first.
     fn file(&self) -> io::Result<Arc<File>> {
-        let (start, bytes) = match &*self.storage.lock() {
+        let memory = match &*self.storage.lock() {
             Storage::File(file) => return Ok(Arc::clone(file)),
-            Storage::Memory { start, bytes } => (*start, bytes.clone()),
+            Storage::Memory(memory) => memory.clone(),
         };
         let file = Arc::new(self.staging.file()?);
-        self.write_to(&file, start, &bytes)?;
+        for (at, piece) in &memory.pieces {
+            self.write_to(&file, *at, piece)?;
+        }
         *self.storage.lock() = Storage::File(Arc::clone(&file));
-        self.staging.free_memory(&bytes);
+        self.staging.free_memory(&memory);
         Ok(file)
     }
 
@@ -231,6 +239,15 @@ impl Stage {
         total.fetch_sub(before + most, Ordering::Relaxed);
         staged("disk").increment(now as f64 - before as f64);
         written
+    }
+
+    /// A range without a copy, if it is in memory.
+    pub fn pieces(&self, range: &Range<u64>) -> Option<Vec<Bytes>> {
+        let overflows = self.overflow.lock().is_used();
+        match &*self.storage.lock() {
+            Storage::Memory(memory) if !overflows => memory.read(range),
+            _ => None,
+        }
     }
 
     /// Bytes that were written. What lies between them may be anything.
@@ -263,7 +280,9 @@ impl Stage {
     async fn read_stored(self: &Arc<Self>, range: Range<u64>) -> io::Result<Bytes> {
         let file = match &*self.storage.lock() {
             Storage::File(file) => Arc::clone(file),
-            Storage::Memory { start, bytes } => return part(bytes, *start, &range),
+            Storage::Memory(memory) => {
+                return Ok(memory.read(&range).ok_or(io::ErrorKind::UnexpectedEof)?.concat().into());
+            }
         };
         let stage = Arc::clone(self);
         let read = self.staging.disk.read(move || stage.read_from(&file, range)).await;
@@ -280,20 +299,14 @@ impl Stage {
     }
 }
 
-fn part(bytes: &[u8], start: u64, range: &Range<u64>) -> io::Result<Bytes> {
-    let within = |at: u64| at.checked_sub(start).and_then(|at| usize::try_from(at).ok());
-    let part = within(range.start).zip(within(range.end)).and_then(|(from, to)| bytes.get(from..to));
-    part.map(Bytes::copy_from_slice).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
-}
-
 impl Drop for Stage {
     fn drop(&mut self) {
         let on_disk = *self.on_disk.get_mut();
         self.staging.on_disk.fetch_sub(on_disk, Ordering::Relaxed);
         staged("disk").decrement(on_disk as f64);
-        let nothing = Storage::Memory { start: 0, bytes: Vec::new() };
+        let nothing = Storage::Memory(Memory::default());
         match std::mem::replace(&mut *self.storage.lock(), nothing) {
-            Storage::Memory { bytes, .. } => self.staging.free_memory(&bytes),
+            Storage::Memory(memory) => self.staging.free_memory(&memory),
             Storage::File(file) => {
                 // To free the blocks of a long file takes long.
                 if let Ok(runtime) = Handle::try_current() {

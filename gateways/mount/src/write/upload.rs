@@ -189,7 +189,9 @@ impl Upload {
                     }
                 }
                 PlanStep::Bytes(parts) => {
-                    writer.write(&self.sources.read(&parts, &self.shared.recent).await?).await?;
+                    for piece in self.sources.pieces(&parts, &self.shared.recent).await? {
+                        writer.write(&piece).await?;
+                    }
                 }
             }
             note(0);

@@ -1,5 +1,6 @@
 //! The bytes of a stage that its disk did not take. Writes are appended to a chunk in memory, and full chunks are parked in the cluster.
 
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +10,7 @@ use eggs_mount_core::Errno;
 use eggs_mount_core::file::extents::{Extent, Extents};
 use parking_lot::Mutex;
 
-use super::{Staging, charge, local, part, staged};
+use super::{Staging, charge, local, staged};
 use crate::backend::errors::Failure;
 use crate::write::recent::RecentChunks;
 use crate::write::sources::StoredVersion;
@@ -118,7 +119,7 @@ impl Chunk {
 
     pub async fn read(&self, range: Range<u64>, recent: &RecentChunks) -> Result<Bytes, Failure> {
         let version = match &*self.place.lock() {
-            Place::Memory(bytes) => return part(bytes, 0, &range).map_err(local),
+            Place::Memory(bytes) => return part(bytes, &range).map_err(local),
             Place::Parked(version) => Arc::clone(version),
         };
         let bytes = recent.read(version.reader().await?, &range).await?;
@@ -137,4 +138,9 @@ impl Drop for Chunk {
         self.uncount_memory();
         self.staging.on_disk.fetch_sub(*self.charged.get_mut(), Ordering::Relaxed);
     }
+}
+
+fn part(bytes: &[u8], range: &Range<u64>) -> io::Result<Bytes> {
+    let part = bytes.get(range.start as usize..range.end as usize);
+    part.map(Bytes::copy_from_slice).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
