@@ -182,7 +182,13 @@ impl Client {
     /// workers wake each other. Connections for blocks stay on the current runtime.
     #[doc(hidden)]
     pub fn make_calls_on(&self, runtime: tokio::runtime::Handle) {
-        self.shared.make_calls_on(runtime);
+        self.make_calls_on_all(vec![runtime]);
+    }
+
+    /// The same with several runtimes, among which the daemons are divided.
+    #[doc(hidden)]
+    pub fn make_calls_on_all(&self, runtimes: Vec<tokio::runtime::Handle>) {
+        self.shared.make_calls_on(runtimes);
     }
 
     /// The id that the cluster got when it was created.

@@ -65,6 +65,12 @@ impl Calls {
         Calls(Arc::new(Inner { channel, path, runtime: Handle::current(), state: Mutex::default() }))
     }
 
+    /// The same over [another connection](Channel::another).
+    #[must_use]
+    pub fn another(&self) -> Calls {
+        Calls::new(self.0.channel.another(), self.0.path)
+    }
+
     /// `None`: make an ordinary call.
     ///
     /// # Errors

@@ -20,19 +20,35 @@ use crate::trust::Trust;
 #[derive(Debug, Clone)]
 pub struct Channel {
     inner: transport::Channel,
+    connect: Connect,
     /// If there is one, it is used instead of `inner`.
     inside: Option<Inside>,
     trust: Option<Trust>,
     traffic: Arc<Mutex<Traffic>>,
 }
 
+#[derive(Clone)]
+struct Connect(Arc<dyn Fn() -> transport::Channel + Send + Sync>);
+
+impl std::fmt::Debug for Connect {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Connect")
+    }
+}
+
 impl Channel {
     pub(crate) fn new(
-        inner: transport::Channel,
+        connect: impl Fn() -> transport::Channel + Send + Sync + 'static,
         trust: Option<Trust>,
         traffic: Arc<Mutex<Traffic>>,
     ) -> Channel {
-        Channel { inner, inside: None, trust, traffic }
+        Channel { inner: connect(), connect: Connect(Arc::new(connect)), inside: None, trust, traffic }
+    }
+
+    /// The same over a connection of its own, which runs on the current runtime. Both count their traffic together.
+    #[must_use]
+    pub fn another(&self) -> Channel {
+        Channel { inner: (self.connect.0)(), ..self.clone() }
     }
 
     /// Calls in memory do not count.

@@ -81,7 +81,7 @@ pub fn connect(address: &str, purpose: &Purpose, trust: Option<&Trust>) -> Resul
     let silence = Silence::default();
     let traffic = Arc::default();
     let counted = Arc::clone(&traffic);
-    let channel = endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
+    let connector = service_fn(move |uri: Uri| {
         let (tcp, trust, silence) = (tcp.clone(), trust.clone(), silence.clone());
         let traffic = Arc::clone(&counted);
         async move {
@@ -97,8 +97,8 @@ pub fn connect(address: &str, purpose: &Purpose, trust: Option<&Trust>) -> Resul
             };
             Ok::<_, io::Error>(TokioIo::new(Counted { stream, traffic }))
         }
-    }));
-    Ok(Channel::new(channel, shown, traffic))
+    });
+    Ok(Channel::new(move || endpoint.connect_with_connector_lazy(connector.clone()), shown, traffic))
 }
 
 /// When a try to connect got no answer.

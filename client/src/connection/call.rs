@@ -337,7 +337,7 @@ impl Shared {
     ) -> Outcome<Result<Result<WithGrant, pb::Error>>> {
         let call = async move {
             if request.op.as_ref().is_some_and(shard_request::Op::is_short)
-                && let Some(reply) = peer.shard_calls.call(&request).await?
+                && let Some(reply) = peer.shard_calls.for_call().call(&request).await?
             {
                 return Ok(tonic::Response::new(reply));
             }

@@ -82,8 +82,11 @@ impl Client {
             let slowed = Arc::clone(&self.shared.slowed);
             let holding = Arc::new(Holding { state, work: Notify::new(), progress: Notify::new(), slowed });
             let running = run(Arc::clone(&holding), Arc::downgrade(&self.shared), Handle::current());
-            let runtime =
-                self.shared.runtimes.get().map_or_else(Handle::current, |runtimes| runtimes.calls.clone());
+            let runtime = self
+                .shared
+                .runtimes
+                .get()
+                .map_or_else(Handle::current, |runtimes| runtimes.for_calls().clone());
             (holding, AbortOnDropHandle::new(runtime.spawn(running)))
         });
     }

@@ -16,6 +16,7 @@ pub(crate) mod offline;
 pub(crate) mod passes;
 pub(crate) mod peer;
 pub(crate) mod placement_cache;
+pub(crate) mod pool;
 pub(crate) mod registry;
 mod request_limit;
 pub(crate) mod requests;

@@ -1,7 +1,7 @@
 //! The connections to one daemon.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use eggs_client_core::fetch_queue::FetchQueue;
@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::connection::passes::Source;
+use crate::connection::pool::Pool;
 use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
 
@@ -40,14 +41,16 @@ pub(crate) struct Peer {
     pub dialed: Arc<str>,
     pub meta: Channel,
     pub bulk: Channel,
+    /// `bulk` and more like it, for the contents of blocks.
+    pub transfers: Pool<Channel>,
     /// Unlike `bulk`, it is always encrypted like `meta`.
     pub large_writes: Channel,
     /// Streams of short calls, over `meta`.
-    pub shard_calls: Calls,
-    pub block_calls: Calls,
-    pub block_writes: Calls,
+    pub shard_calls: Pool<Calls>,
+    pub block_calls: Pool<Calls>,
+    pub block_writes: Pool<Calls>,
     /// A stream over `bulk`, for short blocks.
-    pub block_fetches: Calls,
+    pub block_fetches: Pool<Calls>,
     pub fetch_queue: Arc<Mutex<FetchQueue<oneshot::Sender<()>>>>,
 }
 
@@ -61,8 +64,17 @@ impl Peer {
 /// Where the tasks of the connections run.
 #[derive(Debug)]
 pub(crate) struct Runtimes {
-    pub calls: Handle,
+    pub calls: Vec<Handle>,
     pub bulk: Handle,
+    pub turn: AtomicUsize,
+}
+
+impl Runtimes {
+    /// One after the other.
+    pub fn for_calls(&self) -> &Handle {
+        let number = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(self.calls.len());
+        number.map_or(&self.bulk, |number| &self.calls[number])
+    }
 }
 
 pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> Result<Peer> {
@@ -76,19 +88,22 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
     };
     let _on = runtimes.map(|runtimes| runtimes.bulk.enter());
     let bulk = channel(&BLOCKS, trust.map(Trust::for_blocks).as_ref())?;
+    let workers = Handle::current();
+    let transfers = Pool::new(bulk.clone(), &workers);
     let large_writes = channel(&LARGE_WRITES, trust)?;
-    let block_fetches = Calls::new(bulk.clone(), "/eggs.v1.BlockCalls/Open");
-    let _on = runtimes.map(|runtimes| runtimes.calls.enter());
+    let block_fetches = Pool::new(Calls::new(bulk.clone(), "/eggs.v1.BlockCalls/Open"), &workers);
+    let _on = runtimes.map(|runtimes| runtimes.for_calls().enter());
     let is_upkeep = shared.is_upkeep.load(Ordering::Relaxed);
     let meta = channel(if is_upkeep { &UPKEEP_CALLS } else { &CALLS }, trust)?;
-    let shard_calls = Calls::new(meta.clone(), "/eggs.v1.ShardCalls/Open");
-    let block_calls = Calls::new(meta.clone(), "/eggs.v1.BlockCalls/Open");
-    let block_writes = Calls::new(meta.clone(), "/eggs.v1.BlockCalls/OpenWrites");
+    let shard_calls = Pool::new(Calls::new(meta.clone(), "/eggs.v1.ShardCalls/Open"), &workers);
+    let block_calls = Pool::new(Calls::new(meta.clone(), "/eggs.v1.BlockCalls/Open"), &workers);
+    let block_writes = Pool::new(Calls::new(meta.clone(), "/eggs.v1.BlockCalls/OpenWrites"), &workers);
     Ok(Peer {
         address: address.into(),
         dialed: address.into(),
         meta,
         bulk,
+        transfers,
         large_writes,
         shard_calls,
         block_calls,

@@ -269,8 +269,8 @@ impl Shared {
         Ok(peer)
     }
 
-    pub fn make_calls_on(&self, calls: Handle) {
-        self.runtimes.get_or_init(|| Runtimes { calls, bulk: Handle::current() });
+    pub fn make_calls_on(&self, calls: Vec<Handle>) {
+        self.runtimes.get_or_init(|| Runtimes { calls, bulk: Handle::current(), turn: 0.into() });
         self.connect_again();
     }
 
@@ -278,8 +278,8 @@ impl Shared {
     pub fn connect_again(&self) {
         for peer in self.peers.lock().values_mut() {
             if let Ok(moved) = connect(self, &peer.dialed, self.trust.as_ref()) {
-                let Peer { address, bulk, block_fetches, fetch_queue, .. } = peer.clone();
-                *peer = Peer { address, bulk, block_fetches, fetch_queue, ..moved };
+                let Peer { address, bulk, transfers, block_fetches, fetch_queue, .. } = peer.clone();
+                *peer = Peer { address, bulk, transfers, block_fetches, fetch_queue, ..moved };
             }
         }
     }

@@ -51,8 +51,11 @@ impl Client {
             let holds = Mutex::new(SharedHolds::new(holder, entropy()));
             let sharing = Arc::new(Sharing { holds, work: Notify::new(), progress: Notify::new() });
             let running = run(Arc::clone(&sharing), Arc::downgrade(&self.shared));
-            let runtime =
-                self.shared.runtimes.get().map_or_else(Handle::current, |runtimes| runtimes.calls.clone());
+            let runtime = self
+                .shared
+                .runtimes
+                .get()
+                .map_or_else(Handle::current, |runtimes| runtimes.for_calls().clone());
             (sharing, AbortOnDropHandle::new(runtime.spawn(running)))
         });
     }

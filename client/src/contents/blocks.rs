@@ -89,13 +89,16 @@ impl Shared {
                 let seen = self.map_time();
                 let failure = match self.map().service(block.service) {
                     None => WriteFailure::Transport("not in the cluster map".to_owned()),
-                    Some(peer) => match self.write_block_once(peer.bulk.clone(), block, pieces).await {
-                        Ok(proof) => {
-                            self.counters.block_bytes_written.add(block.size.into());
-                            return Ok(proof);
+                    Some(peer) => {
+                        match self.write_block_once(peer.transfers.for_bytes(block.size), block, pieces).await
+                        {
+                            Ok(proof) => {
+                                self.counters.block_bytes_written.add(block.size.into());
+                                return Ok(proof);
+                            }
+                            Err(failure) => failure,
                         }
-                        Err(failure) => failure,
-                    },
+                    }
                 };
                 let now = Instant::now();
                 let (why, since, patience) = match failure {
@@ -214,8 +217,9 @@ impl Shared {
             offset: fetch.offset,
             length: fetch.length,
         };
-        let stream =
-            bulk::call(peer.bulk.clone(), bulk::FETCH, stream::iter([request])).await.map_err(|status| {
+        let stream = bulk::call(peer.transfers.for_bytes(fetch.length), bulk::FETCH, stream::iter([request]))
+            .await
+            .map_err(|status| {
                 self.renew_soon(seen);
                 FetchFailure::Unreachable(reason(&status))
             })?;
@@ -228,7 +232,7 @@ impl Shared {
         let range = pb::BlockRange { block_service: service.0, block: block.0, offset, length, cell_size: 0 };
         let request =
             pb::FetchBlocksRequest { header: Some(self.header_for([block.0])), ranges: vec![range] };
-        let mut reply: pb::FetchBlocksReply = peer.block_fetches.call(&request).await.ok()??;
+        let mut reply: pb::FetchBlocksReply = peer.block_fetches.for_call().call(&request).await.ok()??;
         match reply.results.pop()?.result? {
             fetched_range::Result::Data(bytes) => (bytes.len() == length as usize).then_some(Ok(bytes)),
             fetched_range::Result::Error(error) => Some(Err(fetch_failure(&error))),
@@ -249,7 +253,7 @@ impl Shared {
             pb::FetchBlocksRequest { header: Some(self.header_for([block.0])), ranges: vec![range] };
         let peer = self.peer(&self.map().service(service)?.address).ok()?;
         let fetching = async move {
-            match peer.block_calls.call(&request).await? {
+            match peer.block_calls.for_call().call(&request).await? {
                 Some(reply) => Ok(reply),
                 None => {
                     Box::pin(client(peer.bulk).fetch_many(request)).await.map(tonic::Response::into_inner)

@@ -127,10 +127,13 @@ impl Shared {
             |busy| vec![pb::ProvenBlock { result: Some(proven_block::Result::Error(busy)) }; asked];
         let request = pb::WriteBlocksRequest { header: Some(self.header()), blocks };
         let writing = async {
-            match peer.block_writes.call(&request).await? {
+            match peer.block_writes.for_call().call(&request).await? {
                 Some(reply) => Ok(reply),
                 None => {
-                    Box::pin(client(peer.bulk.clone()).write_many(request)).await.map(Response::into_inner)
+                    let channel = peer
+                        .transfers
+                        .for_bytes(request.blocks.iter().map(|block| block.data.len() as u32).sum());
+                    Box::pin(client(channel).write_many(request)).await.map(Response::into_inner)
                 }
             }
         };

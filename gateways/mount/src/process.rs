@@ -109,7 +109,7 @@ pub fn serve_at<'a>(
         let (mountpoint, manager) = (&pending.mountpoint().to_owned(), Arc::clone(&pending.manager));
         let keeps_mounted = manager.keeps_mounted;
         let health = pending.health();
-        client.make_calls_on(calls_thread().map_err(ServeError::Kernel)?);
+        client.make_calls_on_all(calls_threads().map_err(ServeError::Kernel)?);
         let mount = Arc::new(find(client, &pending, options, more).await?);
         let (beginning, said) = (Arc::clone(&mount), options.clone());
         let session = blocking(move || pending.begin(&beginning, &said)).await.map_err(ServeError::Kernel)?;
@@ -205,18 +205,26 @@ async fn store_closed(mount: &Mount, connection: &Connection, grace: Duration) -
         .collect()
 }
 
-/// The runtime of the connections for metadata. Its thread lasts as long as the process, because clones of the client may outlive the mount.
-fn calls_thread() -> io::Result<Handle> {
-    static STARTED: OnceLock<Handle> = OnceLock::new();
-    if let Some(handle) = STARTED.get() {
-        return Ok(handle.clone());
+/// The runtimes of the connections for metadata. Their threads last as long as the process, because clones of the client may outlive the
+/// mount.
+fn calls_threads() -> io::Result<Vec<Handle>> {
+    const THREADS_MAX: usize = 8;
+    static STARTED: OnceLock<Vec<Handle>> = OnceLock::new();
+    if let Some(handles) = STARTED.get() {
+        return Ok(handles.clone());
     }
+    let count = (Handle::current().metrics().num_workers() / 2).clamp(1, THREADS_MAX);
+    let handles = (0..count).map(|_| calls_thread()).collect::<io::Result<_>>()?;
+    Ok(STARTED.get_or_init(|| handles).clone())
+}
+
+fn calls_thread() -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     std::thread::Builder::new()
         .name("eggs-calls".to_owned())
         .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
-    Ok(STARTED.get_or_init(|| handle).clone())
+    Ok(handle)
 }
 
 async fn until(is_true: impl Fn() -> bool) {

@@ -1,0 +1,123 @@
+//! Several connections to one daemon, while one would be the limit (ADR 0048).
+//!
+//! A connection is one task on each side, so it uses one core. More are opened only at a rate that a host can give to a few clients at a
+//! time, and closed afterwards. So slow links and idle clients have one.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use eggs_wire::{Calls, Channel};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+
+const CONNECTIONS_MAX: usize = 4;
+/// Load is counted over this time.
+const PERIOD: Duration = Duration::from_secs(1);
+/// What one connection takes in a period. Each is about a third of a core.
+const BYTES_MAX: usize = 256 << 20;
+const CALLS_MAX: usize = 2000;
+const CLOSED_AFTER: Duration = Duration::from_secs(10);
+
+/// Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Pool<T>(Arc<Mutex<State<T>>>);
+
+#[derive(Debug)]
+struct State<T> {
+    /// The first one always stays.
+    connections: Vec<T>,
+    connections_max: usize,
+    runtime: Handle,
+    turn: usize,
+    period_began: Instant,
+    load: usize,
+    was_busy: bool,
+}
+
+impl Pool<Channel> {
+    pub fn for_bytes(&self, bytes: u32) -> Channel {
+        self.next(bytes as usize, BYTES_MAX, Channel::another)
+    }
+}
+
+impl Pool<Calls> {
+    pub fn for_call(&self) -> Calls {
+        self.next(1, CALLS_MAX, Calls::another)
+    }
+}
+
+impl<T: Clone + Send + 'static> Pool<T> {
+    /// Further connections run on `runtime`, and leave half of its workers for other work.
+    pub fn new(first: T, runtime: &Handle) -> Pool<T> {
+        Pool(Arc::new(Mutex::new(State {
+            connections: vec![first],
+            connections_max: CONNECTIONS_MAX.min(runtime.metrics().num_workers() / 2),
+            runtime: runtime.clone(),
+            turn: 0,
+            period_began: Instant::now(),
+            load: 0,
+            was_busy: false,
+        })))
+    }
+
+    fn next(&self, load: usize, load_max: usize, another: fn(&T) -> T) -> T {
+        let state = &mut *self.0.lock();
+        if state.period_began.elapsed() >= PERIOD {
+            (state.period_began, state.load) = (Instant::now(), 0);
+        }
+        state.load += load;
+        state.was_busy |= state.load > load_max;
+        if state.connections.len() < state.load.div_ceil(load_max).min(state.connections_max) {
+            let _on = state.runtime.enter();
+            if state.connections.len() == 1 {
+                tokio::spawn(close_when_calm(Arc::downgrade(&self.0)));
+            }
+            state.connections.push(another(&state.connections[0]));
+        }
+        state.turn = (state.turn + 1) % state.connections.len();
+        state.connections[state.turn].clone()
+    }
+}
+
+/// Requests in flight keep their connections until they end.
+async fn close_when_calm<T>(pool: Weak<Mutex<State<T>>>) {
+    loop {
+        sleep(CLOSED_AFTER).await;
+        if pool.upgrade().is_none_or(|pool| pool.lock().close_if_calm()) {
+            return;
+        }
+    }
+}
+
+impl<T> State<T> {
+    /// Returns whether one connection was enough since the last call.
+    fn close_if_calm(&mut self) -> bool {
+        let is_calm = !std::mem::take(&mut self.was_busy);
+        if is_calm {
+            self.connections.truncate(1);
+        }
+        is_calm
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn connections_follow_the_load() {
+        let pool = Pool::new("first", &Handle::current());
+        pool.0.lock().connections_max = CONNECTIONS_MAX;
+        for (load, on_first) in [(10, 12), (11, 6), (1000, 3), (10, 12)] {
+            let period = || {
+                pool.0.lock().load = 0;
+                let used = pool.next(load, 10, |_| "other");
+                pool.0.lock().close_if_calm();
+                used
+            };
+            let used = Vec::from_iter(std::iter::repeat_with(period).take(16));
+            assert_eq!(used[4..].iter().filter(|&&name| name == "first").count(), on_first, "at {load}");
+        }
+    }
+}
