@@ -3,8 +3,9 @@
 //! The places are those of the suite `mount`, without the library. They take turns within each round, each with all jobs in a row, and
 //! ratios are those of one round. Caches stay as the job before has left them, as they do for a person.
 //!
-//! `list` has the jobs, `input` their tree, `place` runs and counts them, and `reads` has the row `random_reads`.
+//! `list` has the jobs, `input` their tree, `place` runs and counts them, and `reads` and `data_sets` have their rows.
 
+mod data_sets;
 mod input;
 mod list;
 mod place;
@@ -81,6 +82,13 @@ fn measure(setup: &Setup, report: &mut Report, cluster: &Cluster, input: &Input)
         }
         mean_rows(report, &places);
     }
+    if setup.wants(data_sets::ROW) {
+        let mut durable = Vec::from_iter(places.iter_mut().filter(|place| place.suffix != FSYNC));
+        data_sets::measure(&mut durable, input, setup.runs)?;
+        for job in data_sets::SETS.as_flattened() {
+            rows(report, &places, job.row, data_sets::PROCESSES);
+        }
+    }
     if setup.wants(reads::ROW) {
         // Both mounts read alike.
         let mut readers = Vec::from_iter(places.iter_mut().filter(|place| place.suffix != FSYNC));
@@ -98,6 +106,7 @@ fn measure(setup: &Setup, report: &mut Report, cluster: &Cluster, input: &Input)
 fn places(setup: &Setup, cluster: &Cluster) -> Result<Vec<Place>> {
     let ext4 = setup.scratch.fresh("ext4")?;
     std::fs::create_dir(&ext4)?;
+    place::log_in(setup, cluster)?;
     let mut places = vec![
         Place::mount(setup, cluster, "", "close")?,
         Place::mount(setup, cluster, FSYNC, "fsync")?,

@@ -62,6 +62,9 @@ impl Place {
         let metrics = reserve_port();
         let mut command = mount_command(setup, cluster, ("/", durable), &mountpoint)?;
         command.arg(format!("--metrics={metrics}"));
+        if cluster.pid().is_some() {
+            command.envs(home(setup));
+        }
         let mounted = Mounted::start(command, &mountpoint, Readiness::Printed)?;
         Ok(Place::new(suffix, Kind::Own(Box::new(mounted), metrics), &mountpoint))
     }
@@ -105,6 +108,25 @@ impl Place {
         let Kind::Own(_, metrics) = self.kind else { return Ok(None) };
         counts_of(&get(metrics, "/metrics").body).map(Some)
     }
+}
+
+/// Gives the mounts of our own cluster a login. Without one, they would not encrypt.
+pub fn log_in(setup: &Setup, cluster: &Cluster) -> Result<()> {
+    if cluster.pid().is_none() {
+        return Ok(());
+    }
+    let mut shell = Command::new("bash");
+    shell
+        .args(["-o", "pipefail", "-c", r#""$0" user add bench --role admin | "$0" login"#])
+        .arg(&setup.eggsctl);
+    shell.envs(home(setup)).env("EGGS_SHUCKLE", cluster.address()?);
+    shell.env("EGGS_SECRET_FILE", setup.scratch.path().join("cluster/secret"));
+    output(&mut shell).map(drop)
+}
+
+/// Keeps that login apart from those of the user.
+fn home(setup: &Setup) -> [(&'static str, &Path); 2] {
+    ["HOME", "XDG_CONFIG_HOME"].map(|name| (name, setup.scratch.path()))
 }
 
 /// The [`COUNTS`] in a page of metrics.
