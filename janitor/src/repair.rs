@@ -105,7 +105,6 @@ pub(crate) async fn run(context: &Arc<Context>) {
     let mut known: BTreeMap<BlockServiceId, Instant> = BTreeMap::new();
     let (mut no_room, mut lost) = (NoRoom::default(), LostSpans::default());
     let (mut pause, mut was_first) = (PAUSE, false);
-    let mut idle_since = None;
     loop {
         let (share, disks) = (context.share(), context.disks());
         let has_left = std::mem::replace(&mut was_first, share.is_first()) && !share.is_first();
@@ -134,7 +133,6 @@ pub(crate) async fn run(context: &Arc<Context>) {
             pause = PAUSE;
             LostSpans::default().tell(context, &lost).await;
             lost = LostSpans::default();
-            idle_since = None;
             tokio::time::sleep(LOOK).await;
             continue;
         }
@@ -142,7 +140,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         let round = Round::new(context, share, disks, tallies, fresh, no_room);
         let before = finished(&context.map.get());
         let (nothing_on, found) = tokio::select! {
-            ended = round.go_and_help(&services, &mut idle_since) => ended,
+            ended = round.go_and_help(&services) => ended,
             never = round.yielding.watch(context) => match never {},
         };
         empty.retain(|id, _| !services.contains(id));
@@ -261,17 +259,13 @@ impl Round {
         })
     }
 
-    /// As [`Round::go`]. `idle_since` is the end of the first of the latest rounds that have repaired nothing.
+    /// As [`Round::go`], and then helps the others if nothing of its own is left.
     async fn go_and_help(
         self: &Arc<Self>,
         services: &[BlockServiceId],
-        idle_since: &mut Option<Instant>,
     ) -> (Vec<BlockServiceId>, Result<(), ClientError>) {
         let (nothing_on, found) = self.go(services).await;
-        let had_work = self.progress.lock().done > 0;
-        if had_work || found.is_err() {
-            *idle_since = None;
-        } else if idle_since.get_or_insert_with(Instant::now).elapsed() >= helping::AFTER_IDLE {
+        if self.share.count() > 1 && self.own_spans_left() == 0 && !self.is_overtaken() {
             self.help().await;
         }
         (nothing_on, found)

@@ -103,6 +103,25 @@ impl Disks {
         self.drives.get(&disk).copied().unwrap_or(disk)
     }
 
+    /// Whether each of these new blocks has the span's class and a drive of its own, in a failure domain that the span can lose.
+    pub fn keeps_apart(&self, span: &pb::Span, placed: &[pb::PlacedBlock]) -> bool {
+        let Some(pb::Blocks { blocks, parity, .. }) = &span.blocks else { return false };
+        let mut holders = Vec::from_iter(blocks.iter().map(|block| block.block_service));
+        holders.extend(placed.iter().map(|block| block.block_service));
+        placed.iter().all(|new| {
+            let Some(disk) = self.get(BlockServiceId(new.block_service)) else { return false };
+            let on_drive = holders.iter().filter(|&&id| self.drive(id) == self.drive(new.block_service));
+            let staying = holders
+                .iter()
+                .filter_map(|&id| self.get(BlockServiceId(id)))
+                .filter(|other| !other.to_be_emptied());
+            let in_domain = staying.filter(|other| other.failure_domain == disk.failure_domain);
+            disk.storage_class == span.storage_class
+                && on_drive.count() == 1
+                && in_domain.count() <= *parity as usize
+        })
+    }
+
     /// How many of these blocks are on the drive of a disk.
     pub fn on_drive(&self, blocks: &[pb::Block], disk: u64) -> usize {
         blocks.iter().filter(|block| self.drive(block.block_service) == self.drive(disk)).count()
@@ -221,6 +240,16 @@ pub(crate) mod tests {
         assert_eq!(Disks::default().presence(BlockServiceId(7)), Presence::Gone);
         let disks: Disks = [(BlockServiceId(8), disk("a", DECOMMISSIONED | LOST))].into_iter().collect();
         assert_eq!([0, 7, 8].map(|id| disks.knows(BlockServiceId(id))), [true, false, true]);
+    }
+
+    #[test]
+    fn a_new_block_is_apart_in_its_class_and_within_the_parity() {
+        let others = [Disk { storage_class: 3, ..disk("d", 0) }, disk("c", flags::DECOMMISSIONED)];
+        let disks = numbered(["a", "a", "a", "b"].map(|domain| disk(domain, 0)).into_iter().chain(others));
+        for (block_service, is_apart) in [(1, false), (3, false), (4, true), (5, false), (7, false)] {
+            let placed = [pb::PlacedBlock { block_service, ..Default::default() }];
+            assert_eq!(disks.keeps_apart(&span(&[1, 2, 6]), &placed), is_apart, "disk {block_service}");
+        }
     }
 
     #[test]

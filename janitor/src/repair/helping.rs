@@ -10,13 +10,14 @@ use eggs_janitor_core::share::Search;
 use eggs_janitor_core::{Need, Presence, Queue, SpanKey};
 use eggs_proto::{BlockServiceId, pb};
 use futures_util::{StreamExt as _, future, stream};
+use tokio::time::{Instant, timeout};
 
 use super::scan::{self, Unanswered};
 use super::span::{self, Bad};
 use super::{Round, disk_repairs};
 
 /// Janitors that are equally fast end within this time of each other, or have few spans.
-pub(super) const AFTER_IDLE: Duration = Duration::from_secs(3);
+const AFTER_IDLE: Duration = Duration::from_secs(3);
 /// A janitor that is behind, or helps, searches again after this time, and spends at most a tenth of its time so.
 const RECOUNT_AFTER: Duration = Duration::from_secs(20);
 const RECOUNT_AFTER_SEARCHES: u32 = 10;
@@ -30,23 +31,32 @@ fn spans_left(task: &pb::JanitorTask) -> u64 {
 }
 
 impl Round {
-    /// Repairs the spans of other shares. The caller asks again after each round in which it had nothing to do.
+    /// Repairs the spans of other shares for a while.
     pub(super) async fn help(&self) {
+        let all_end = self.context.until(|map| self.disks_in_repair(map).is_empty());
+        if timeout(AFTER_IDLE, all_end).await.is_ok() {
+            return;
+        }
+        let began = Instant::now();
         let spans = self.spans_of_others().await;
         // Its own share may get new work meanwhile.
-        let ends_after = time_until_recount(self.began.elapsed());
-        let goes_on = || !self.is_overtaken() && self.began.elapsed() < ends_after;
+        let ends_after = time_until_recount(began.elapsed());
+        let goes_on = || !self.is_overtaken() && began.elapsed() < ends_after;
         let spans = stream::iter(spans).take_while(|_| future::ready(goes_on()));
         let in_flight = self.context.settings.repairs_in_flight as usize;
         spans.for_each_concurrent(in_flight, |(key, redundancy)| self.help_with(key, redundancy)).await;
     }
 
-    /// With the blocks that each can spare. A disk that is drained is the limit itself, so it gets no help.
+    /// A disk that is drained is the limit itself, so it gets no help.
+    fn disks_in_repair(&self, map: &pb::ClusterMapReply) -> Vec<BlockServiceId> {
+        let moving = disk_repairs(map).filter(|task| spans_left(task) > 0 && task.state.is_empty());
+        let disks = moving.map(|task| BlockServiceId(task.about));
+        disks.filter(|&disk| self.disks.presence(disk) == Presence::Gone).collect()
+    }
+
+    /// With the blocks that each can spare.
     async fn spans_of_others(&self) -> Vec<(SpanKey, i32)> {
-        let map = self.context.map.get();
-        let moving = disk_repairs(&map).filter(|task| spans_left(task) > 0 && task.state.is_empty());
-        let mut disks = Vec::from_iter(moving.map(|task| BlockServiceId(task.about)));
-        disks.retain(|&disk| self.disks.presence(disk) == Presence::Gone);
+        let disks = self.disks_in_repair(&self.context.map.get());
         let mut queue = Queue::default();
         let mut unanswered = Unanswered::default();
         for disk in disks {
@@ -80,9 +90,13 @@ impl Round {
         }
     }
 
+    pub(super) fn own_spans_left(&self) -> u64 {
+        self.progress.lock().tallies.values().map(|tally| tally.left).sum()
+    }
+
     /// Whether deputies have probably repaired spans that this round still counts, which would spoil the forecast.
     pub(super) fn should_recount(&self, search_took: Duration) -> bool {
-        let own: u64 = self.progress.lock().tallies.values().map(|tally| tally.left).sum();
+        let own = self.own_spans_left();
         let all = disk_repairs(&self.context.map.get()).map(spans_left).sum();
         let is_behind = self.share.count() > 1 && 2 * own > 3 * self.share.part_of(all);
         is_behind && self.began.elapsed() > time_until_recount(search_took)

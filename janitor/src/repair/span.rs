@@ -196,15 +196,14 @@ async fn replace(
         context.repair.take(charge.saturating_mul(most as u64)).await;
         let began = Instant::now();
         // Only lost blocks are in a hurry. Spreading brings them to the slow host later, if they belong there.
-        let hurries = !need.rebuild.is_empty();
+        let hurries = !need.rebuild.is_empty() && !lost;
         let slow = if hurries { context.upkeep.slow_disks(&span) } else { Vec::new() };
-        let with_slow = BTreeSet::from_iter(avoid.iter().chain(&slow).copied());
-        let mut placed = place(context, key.file, &span, steps.clone(), &with_slow, &only).await;
-        let needs_slow =
-            !slow.is_empty() && placed.as_ref().is_err_and(|error| error.refusal() == Some(Refusal::NoSpace));
-        if needs_slow {
-            placed = place(context, key.file, &span, steps, &avoid, &only).await;
-        }
+        let around = Box::pin(place_around(context, key.file, &span, &steps[0], &avoid, &slow)).await;
+        let needs_slow = !slow.is_empty() && around.is_none();
+        let placed = match around {
+            Some(placed) => Ok(placed),
+            None => place(context, key.file, &span, steps, &avoid, &only).await,
+        };
         // Blocks for which there is no room do not hold up the others.
         let moving = placed.as_ref().map_or(0, |(moved, _)| moved.len());
         context.repair.give_back(charge.saturating_mul((most - moving) as u64));
@@ -234,16 +233,14 @@ async fn replace(
                 }
             }
             Err(failed) => {
-                let ours = [(placement.file, placement.cookie)];
-                if let Err(error) = context.upkeep.abandon_placements(key.file.shard(), &ours).await {
-                    tracing::debug!(%error, "copies not abandoned; their deadline will");
-                }
+                abandon(context, &placement, key.file).await;
                 match failed {
                     Failed::Left => {}
                     Failed::Span(_) if attempt < TRIES && has_changed(context, key, &span).await => {}
                     Failed::Block(service, why) if attempt < TRIES => {
                         tracing::warn!(file = %key.file, block_service = %BlockServiceId(service), why, "copy not written; placing it elsewhere");
                         avoid.insert(service);
+                        context.upkeep.note_slow(&span, BlockServiceId(service));
                     }
                     Failed::Block(service, why) => {
                         let what = format!("{}: {why}", BlockServiceId(service));
@@ -347,6 +344,34 @@ async fn place(
         }
     }
     Err(ClientError::Invalid("nothing was placed".to_owned()))
+}
+
+/// Places copies away from the disks of a slow host. `None`: there is no such host, or the span is safe only with it.
+async fn place_around(
+    context: &Context,
+    file: InodeId,
+    span: &Span,
+    indexes: &[u32],
+    avoid: &BTreeSet<u64>,
+    slow: &[u64],
+) -> Option<(Vec<(BlockServiceId, BlockId)>, Placement)> {
+    if slow.is_empty() {
+        return None;
+    }
+    let avoid = avoid.iter().chain(slow).copied().collect();
+    let (replaced, placement) = place(context, file, span, vec![indexes.to_vec()], &avoid, &[]).await.ok()?;
+    if !context.disks().keeps_apart(span, &placement.blocks) {
+        abandon(context, &placement, file).await;
+        return None;
+    }
+    Some((replaced, placement))
+}
+
+async fn abandon(context: &Context, placement: &Placement, file: InodeId) {
+    let ours = [(placement.file, placement.cookie)];
+    if let Err(error) = context.upkeep.abandon_placements(file.shard(), &ours).await {
+        tracing::debug!(%error, "copies not abandoned; their deadline will");
+    }
 }
 
 fn blocks_of(span: &Span, indexes: &[u32]) -> Vec<(BlockServiceId, BlockId)> {
