@@ -72,7 +72,8 @@ pub(super) struct DirectWriter {
 impl DirectWriter {
     /// `None`: write it through the cache.
     pub fn open(store: &Store, segment: &Segment, place: Location) -> Option<DirectWriter> {
-        if store.identity().storage_class != CLASS_FLASH {
+        // A larger page of the cache would have bytes of both kinds of writes.
+        if store.identity().storage_class != CLASS_FLASH || rustix::param::page_size() != PAGE {
             return None;
         }
         let file = store.file(open(store, segment, OFlags::WRONLY)?, segment.file.name());

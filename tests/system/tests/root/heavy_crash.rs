@@ -88,6 +88,34 @@ fn one_replica_loses_nothing_in_a_power_cut() {
     rounds(&[], "one replica without power", SPREAD, End::PowerCut);
 }
 
+/// Short blocks go through the page cache, and long ones past it. The metadata stays, so nothing else syncs their file system.
+#[test]
+fn blocks_of_every_length_outlive_a_power_cut() {
+    const SIZES: [usize; 4] = [12_345, 300_000, 3 << 20, (9 << 20) + 1];
+    let folder = scratch();
+    let (data, drive) = (folder.path().join("data"), folder.path().join("drive"));
+    let disk = SlowDisk::mount(&drive, DISK_BYTES);
+    let option = format!("--disk={}/blocks:FLASH", drive.display());
+    for size in SIZES {
+        let up = Up::start_with(&data, &[&option]);
+        fs::write(folder.path().join("file"), bytes(size, 1)).unwrap();
+        std::thread::scope(|scope| {
+            for writer in 0..WRITERS {
+                let ctl = up.ctl().in_folder(folder.path());
+                scope.spawn(move || drop(ctl.ok(&format!("put file /{size}-{writer}"))));
+            }
+        });
+        up.kill();
+        disk.cut_power();
+    }
+    let up = Up::start_with(&data, &[&option]);
+    for (size, writer) in SIZES.into_iter().flat_map(|size| (0..WRITERS).map(move |writer| (size, writer))) {
+        assert!(up.ctl().ok(&format!("cat /{size}-{writer}")).stdout == bytes(size, 1), "{size}-{writer}");
+    }
+    up.ctl().ok("verify -r /");
+    up.stop();
+}
+
 #[test]
 fn three_replicas_lose_nothing_in_a_power_cut() {
     rounds(&["--replicas", "3"], "three replicas without power", SPREAD, End::PowerCut);
