@@ -218,11 +218,17 @@ impl Stage {
         };
         let file = Arc::new(self.staging.file()?);
         for (at, piece) in &memory.pieces {
-            self.write_to(&file, *at, piece)?;
+            self.write_to(&file, *at, piece).inspect_err(|_| self.free_disk())?;
         }
         *self.storage.lock() = Storage::File(Arc::clone(&file));
         self.staging.free_memory(&memory);
         Ok(file)
+    }
+
+    fn free_disk(&self) {
+        let on_disk = self.on_disk.swap(0, Ordering::Relaxed);
+        self.staging.on_disk.fetch_sub(on_disk, Ordering::Relaxed);
+        staged("disk").decrement(on_disk as f64);
     }
 
     fn write_to(&self, file: &File, at: u64, data: &[u8]) -> io::Result<()> {
@@ -301,9 +307,7 @@ impl Stage {
 
 impl Drop for Stage {
     fn drop(&mut self) {
-        let on_disk = *self.on_disk.get_mut();
-        self.staging.on_disk.fetch_sub(on_disk, Ordering::Relaxed);
-        staged("disk").decrement(on_disk as f64);
+        self.free_disk();
         let nothing = Storage::Memory(Memory::default());
         match std::mem::replace(&mut *self.storage.lock(), nothing) {
             Storage::Memory(memory) => self.staging.free_memory(&memory),

@@ -51,6 +51,29 @@ fn a_change_in_the_middle_of_a_large_file_takes_little_memory() {
 }
 
 #[test]
+fn what_is_written_in_order_never_reaches_the_local_disk() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
+    // The first stage on disk makes it again.
+    let staging = folder.path().join("m.cache/staging");
+    fs::remove_dir(&staging).unwrap();
+    for (size, step) in [(3 * MIB + 1, 8000), (18 * MIB, MIB)] {
+        let contents = bytes(size, 1);
+        let mut file = File::create(mount.path().join("file")).unwrap();
+        contents.chunks(step).for_each(|part| file.write_all(part).unwrap());
+        drop(file);
+        assert!(up.ctl().ok("cat /file").stdout == contents && !staging.exists(), "{size} bytes");
+    }
+    let file = File::create(mount.path().join("file")).unwrap();
+    [100, 0].into_iter().for_each(|at| file.write_all_at(b"back", at).unwrap());
+    assert!(staging.exists());
+    drop(file);
+    mount.stop();
+    up.stop();
+}
+
+#[test]
 fn a_third_long_copy_waits_for_one_of_the_others() {
     /// Files that are longer go to the cluster while they are written.
     const STREAMED_MIB: usize = 16;

@@ -15,7 +15,6 @@ use rustix::fs::{AtFlags, CWD, linkat};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
-/// More than a mount keeps in memory of what is written to a file.
 const STAGED: usize = 1 << 20;
 /// Longer than a writer waits for room.
 const OUTAGE: Duration = Duration::from_secs(7);
@@ -101,10 +100,18 @@ impl Drop for Frozen<'_> {
     }
 }
 
-/// Writes a file that needs a stage on disk, and reads it past the mount.
+/// Writes out of order, which needs a stage on disk.
+fn stage(file: &File, contents: &[u8]) -> std::io::Result<()> {
+    file.write_all_at(&contents[1..], 1)?;
+    file.write_all_at(&contents[..1], 0)
+}
+
+/// Stages a file, and reads it past the mount.
 fn assert_stores(up: &Up, mount: &MountedDirectory, name: &str) {
     let contents = bytes(STAGED, 1);
-    fs::write(mount.path().join(name), &contents).unwrap_or_else(|error| panic!("{name}: {error}"));
+    File::create(mount.path().join(name))
+        .and_then(|file| stage(&file, &contents))
+        .unwrap_or_else(|error| panic!("{name}: {error}"));
     assert!(up.ctl().ok(&format!("cat /{name}")).stdout == contents, "{name}");
 }
 
@@ -135,7 +142,7 @@ fn a_dead_cache_disk_is_used_again_after_it_was_frozen_read_only_or_full() {
     // People clear their caches.
     fs::remove_dir(cache.join("staging")).unwrap();
     let file = File::create(mount.path().join("late")).unwrap();
-    file.write_all_at(&vec![b'a'; STAGED], 0).unwrap();
+    stage(&file, &vec![b'a'; STAGED]).unwrap();
     assert!(cache.join("staging").exists());
     let frozen = Frozen::new(&cache);
     // This reaches the disk only after the next write to the same place.
@@ -162,12 +169,16 @@ fn a_dead_cache_disk_fails_only_the_files_whose_bytes_it_had() {
     let up = Up::start(&folder.path().join("data"));
     let metrics = reserve_port();
     let start = || {
-        MountedDirectory::start(up.address(), &folder.path().join("m"), &["--metrics", &metrics.to_string()])
+        MountedDirectory::start(
+            up.address(),
+            &folder.path().join("m"),
+            &["--metrics", &metrics.to_string(), "--staging-size=256M"],
+        )
     };
     let mut mount = start();
     assert_stores(&up, &mount, "kept");
     let doomed = File::create(mount.path().join("kept")).unwrap();
-    doomed.write_all_at(&bytes(STAGED, 2), 0).unwrap();
+    stage(&doomed, &bytes(STAGED, 2)).unwrap();
     disk.kill();
     // The kernel may have written the other pages in time.
     doomed.write_all_at(b"dirty", 0).unwrap();
@@ -191,7 +202,7 @@ fn a_dead_cache_disk_fails_only_the_files_whose_bytes_it_had() {
         let page = get(metrics, "/metrics").body;
         let in_memory =
             page.lines().find_map(|line| line.strip_prefix(r#"eggs_mount_staged_bytes{medium="memory"} "#));
-        assert!(in_memory.unwrap().parse::<f64>().unwrap() <= f64::from(64 << 20), "{in_memory:?}");
+        assert!(in_memory.unwrap().parse::<f64>().unwrap() <= f64::from((64 + 8) << 20), "{in_memory:?}");
     }
     let link = format!("/proc/self/fd/{}", unnamed.as_raw_fd());
     linkat(CWD, link, CWD, mount.path().join("named"), AtFlags::SYMLINK_FOLLOW).unwrap();
