@@ -104,6 +104,10 @@ fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
             arguments.extend(option(named)?);
         }
     }
+    // mount(8) reorders the words, so the safer one wins.
+    for (word, flag) in [("nosuid", "--suid"), ("nodev", "--dev")] {
+        arguments.retain(|given| given != flag || !words.contains(&word));
+    }
     let mut operands = line.operands.into_iter();
     let source = operands.next().unwrap_or_default();
     let (shuckle, path) = eggs_mount::split_source(source.as_bytes());
@@ -178,7 +182,7 @@ mod tests {
                 "eggsctl mount --at=2026-12-01 --no-exec -- /m /a",
             ),
             ("/ /m -o metrics=127.0.0.1:9500", "eggsctl mount --metrics=127.0.0.1:9500 -- /m /"),
-            ("/ /m -o suid,allow_dev", "eggsctl mount --dev -- /m /"),
+            ("/ /m -o nosuid,allow_suid,allow_dev", "eggsctl mount --dev -- /m /"),
             ("h:5000 /m", "eggsctl mount --shuckle h:5000 -- /m /"),
             // As mount(8) says it for a line with `_netdev,user,nofail,noatime,nodiratime,dirsync,default_permissions`.
             (
