@@ -38,6 +38,7 @@ fn one_command_serves_with_the_key_of_its_last_start() {
 
     let [first, second] = ["first-passphrase", "second-passphrase"];
     let up = Up::ready(Process::spawn("up", &mut command("EGGS_S3_SECRET_KEY", first)), &data);
+    up.ctl().ok("ls /two");
     assert_eq!(status(None, "GET", "minio/health/ready"), "200");
     assert_eq!(
         [Some(first), Some(second), None].map(|secret| status(secret, "PUT", "two/key")),
