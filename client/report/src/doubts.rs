@@ -35,7 +35,7 @@ pub async fn end(client: &Client, consent: Consent) -> Result<Vec<String>> {
     }
     let (of_clocks, mut others): (Vec<_>, Vec<_>) =
         doubt::all(&map).into_iter().partition(|doubt| doubt.is_about_clocks());
-    let late_locks = doubt::late_locks(&map);
+    let late_locks = doubt::late_locks(&map).map(|_| "the clocks are right, so locks end on time".to_owned());
     if consent.trusts_clock && (!of_clocks.is_empty() || late_locks.is_some()) {
         follow_clocks(client).await?;
         return Ok(of_clocks.iter().map(Doubt::to_string).chain(late_locks).collect());
