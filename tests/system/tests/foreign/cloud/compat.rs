@@ -55,7 +55,7 @@ fn a_stored_cluster_reads_writes_and_exports_to_minio() {
     ctl.run_with(["put", "-", "/exported/new"], &new).ok();
     ctl.ok("rm /exported/goes");
     until("the export has both changes", TOO_LONG, || {
-        (cloud.rclone("lsf server:mirror/e").text() == "new\nstays\n").then_some(())
+        (cloud.rclone("lsf --files-only server:mirror/e").text() == "new\nstays\n").then_some(())
     });
     for name in ["new", "stays"] {
         let object = cloud.rclone(&format!("cat server:mirror/e/{name}")).code(0);

@@ -266,7 +266,8 @@ fn shards_go_back(site: &mut Site) {
     assert!(site.ctl.ok("cat /kept/new").stdout == bytes(SIZE, 2));
     site.back_up();
     site.assert_in_doubt(&["has changes that this cluster lacks", "was restored"]);
-    site.run("gc run");
+    // The bucket may have a later backup of the other line, which a restore from the disks has not seen.
+    site.run("gc run --discard-newer");
 }
 
 fn survives(replicas: usize, mishaps: &[fn(&mut Site)]) {
