@@ -182,13 +182,7 @@ impl Client {
     /// workers wake each other. Connections for blocks stay on the current runtime.
     #[doc(hidden)]
     pub fn make_calls_on(&self, runtime: tokio::runtime::Handle) {
-        self.make_calls_on_all(vec![runtime]);
-    }
-
-    /// The same with several runtimes, among which the daemons are divided.
-    #[doc(hidden)]
-    pub fn make_calls_on_all(&self, runtimes: Vec<tokio::runtime::Handle>) {
-        self.shared.make_calls_on(runtimes);
+        self.shared.make_calls_on(vec![runtime]);
     }
 
     /// The id that the cluster got when it was created.

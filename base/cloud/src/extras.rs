@@ -24,7 +24,6 @@ const VERSIONING: &str = "versioning";
 
 impl Bucket {
     /// Names the old versions and settings that the bucket has, as far as the key may read them.
-    #[doc(hidden)]
     pub fn extras(&self) -> BoxFuture<'_, Vec<&'static str>> {
         Box::pin(async move {
             if self.address.provider != Provider::S3 {

@@ -14,6 +14,7 @@ use crate::connection::passes::Source;
 use crate::connection::pool::Pool;
 use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
+use crate::internal::Internal;
 
 /// Connections for metadata. What daemons send before it is read is bounded by what was asked for, and nothing else waits
 /// behind it.
@@ -74,6 +75,13 @@ impl Runtimes {
     pub fn for_calls(&self) -> &Handle {
         let number = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(self.calls.len());
         number.map_or(&self.bulk, |number| &self.calls[number])
+    }
+}
+
+impl Internal<'_> {
+    /// Divides the connections for metadata among these runtimes. Those for blocks stay on the current one.
+    pub fn make_calls_on(self, runtimes: Vec<Handle>) {
+        self.0.shared.make_calls_on(runtimes);
     }
 }
 

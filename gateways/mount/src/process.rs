@@ -109,7 +109,7 @@ pub fn serve_at<'a>(
         let (mountpoint, manager) = (&pending.mountpoint().to_owned(), Arc::clone(&pending.manager));
         let keeps_mounted = manager.keeps_mounted;
         let health = pending.health();
-        client.make_calls_on_all(calls_threads().map_err(ServeError::Kernel)?);
+        eggs_client::internal::Internal(&client).make_calls_on(calls_threads().map_err(ServeError::Kernel)?);
         let mount = Arc::new(find(client, &pending, options, more).await?);
         let (beginning, said) = (Arc::clone(&mount), options.clone());
         let session = blocking(move || pending.begin(&beginning, &said)).await.map_err(ServeError::Kernel)?;

@@ -49,7 +49,7 @@ impl Memory {
         }
         match self.pieces.last_mut() {
             Some((_, last)) if last.len() + data.len() <= JOINED_BYTES_MAX => {
-                change(last, |last| last.extend_from_slice(&data))
+                change(last, |last| last.extend_from_slice(&data));
             }
             // The rest of a write would keep all of its buffer.
             _ if overwrites => self.pieces.push((at, Bytes::copy_from_slice(&data))),
