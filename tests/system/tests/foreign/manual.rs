@@ -9,6 +9,11 @@ fn cache() {
     Reader::default().follow("docs/use/cache.md");
 }
 
+#[test]
+fn from_minio() {
+    Reader::default().follow("docs/start/from-minio.md");
+}
+
 fn reader_with_aws() -> Reader {
     let mut reader = Reader::default();
     // An old `aws` ignores the endpoint. With a proxy that is not there, it fails and does not turn to Amazon.

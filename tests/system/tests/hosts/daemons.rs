@@ -167,8 +167,9 @@ fn help_names_every_key() {
     let dashboard = ["dashboard-certificate", "dashboard-key", "links-listen"];
     let gateway = ["metrics-listen", "login-file", "tls-certificate", "tls-key", "plain", "memory", "region"];
     let browsers = ["cors-origin", "domain", "anonymous-no-list"];
+    let root_key = ["s3-access-key", "s3-access-key-file", "s3-secret-key-file", "s3-buckets"];
     let keys: [(&str, Vec<&str>); 5] = [
-        ("eggs-s3", [&common[..], &gateway, &browsers, &["shuckle", "secret-file"]].concat()),
+        ("eggs-s3", [&common[..], &gateway, &browsers, &root_key, &["shuckle", "secret-file"]].concat()),
         ("eggs-shuckle", [&common[..], &replica, &founding, &dashboard].concat()),
         ("eggs-shard", [&common[..], &member, &replica, &["metadata-memory"]].concat()),
         ("eggs-crossdir", [&common[..], &member, &replica].concat()),

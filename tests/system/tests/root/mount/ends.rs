@@ -68,7 +68,7 @@ fn mount_and_umount_find_their_helpers() {
         fs::create_dir(mountpoint.join("d")).unwrap_err().kind(),
         std::io::ErrorKind::ReadOnlyFilesystem
     );
-    helper("/sbin/mount.fuse.eggsfs", &[&source, &place, "-o", "rw,dev,remount"]).ok();
+    helper("/sbin/mount.fuse.eggsfs", &[&source, &place, "-o", "rw,allow_dev,remount"]).ok();
     let table = fs::read_to_string("/proc/self/mounts").unwrap();
     assert!(table.contains(&format!("{place} fuse.eggsfs rw,nosuid,noexec")), "{table}");
 
