@@ -100,7 +100,8 @@ impl Shared {
 
     /// Has new blocks avoid the host of a disk. Returns false if the layout needs it, or if another host is slow already.
     pub fn note_slow(&self, disk: BlockServiceId, layout: Layout) -> bool {
-        let (map, slow) = (self.map_at_hand(), self.slow_disks(layout));
+        let map = self.map_at_hand();
+        let slow = self.slow_disks(layout);
         let is_only = slow.is_empty() || slow.contains(&disk.0);
         let disks = disks_of_host(&map, disk).filter(|_| is_only && can_spare_host(&map, layout));
         let Some(disks) = disks else { return false };

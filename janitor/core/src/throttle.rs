@@ -99,7 +99,7 @@ impl Rate {
         Rate { at: now, ..Rate::default() }
     }
 
-    /// A rate over minutes, for work whose steps are long and end in bursts. It begins anew when nothing was done for that long.
+    /// Averages over minutes, for work that finishes in bursts. It resets after two minutes without progress.
     pub fn steady(now: Time) -> Rate {
         Rate { is_steady: true, ..Rate::new(now) }
     }

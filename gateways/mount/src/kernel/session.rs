@@ -85,7 +85,8 @@ impl Session {
     /// The device cannot be cloned.
     pub fn resume(mount: Arc<Mount>, connection: Connection, options: &Options) -> io::Result<Session> {
         let kernel = Kernel::new(mount, connection.incarnation);
-        let (ended, config) = (kernel.ended.clone(), config(options, kernel.mount.more));
+        let ended = kernel.ended.clone();
+        let config = config(options, kernel.mount.more);
         // `fuser` begins only with a handshake, and the kernel makes none again. So a socket repeats it.
         let (repeater, socket) = UnixDatagram::pair()?;
         repeater.send(&connection.offer.request())?;

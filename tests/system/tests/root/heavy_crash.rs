@@ -93,7 +93,8 @@ fn one_replica_loses_nothing_in_a_power_cut() {
 fn blocks_of_every_length_outlive_a_power_cut() {
     const SIZES: [usize; 4] = [12_345, 300_000, 3 << 20, (9 << 20) + 1];
     let folder = scratch();
-    let (data, drive) = (folder.path().join("data"), folder.path().join("drive"));
+    let data = folder.path().join("data");
+    let drive = folder.path().join("drive");
     let disk = SlowDisk::mount(&drive, DISK_BYTES);
     let option = format!("--disk={}/blocks:FLASH", drive.display());
     for size in SIZES {

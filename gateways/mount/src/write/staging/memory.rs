@@ -85,7 +85,8 @@ mod tests {
     fn it_has_the_bytes_of_a_plain_buffer_and_readers_keep_theirs() {
         const START: u64 = 77;
         let sizes = [1, 4096, JOINED_BYTES_MAX - 1, JOINED_BYTES_MAX, 3 * JOINED_BYTES_MAX];
-        let (mut memory, mut plain) = (Memory::default(), Vec::new());
+        let mut memory = Memory::default();
+        let mut plain = Vec::new();
         let mut earlier = (Vec::<Bytes>::new(), Vec::<u8>::new());
         let writes = [0].into_iter().chain(sizes).flat_map(|back| sizes.map(|length| (back, length)));
         for (number, (back, length)) in writes.enumerate() {
