@@ -37,8 +37,13 @@ fn history() {
 }
 
 #[test]
-fn policies_and_quotas() {
-    Reader::default().follow("docs/use/policies-and-quotas.md");
+fn policies() {
+    Reader::default().follow("docs/use/policies.md");
+}
+
+#[test]
+fn quotas() {
+    Reader::default().follow("docs/use/quotas.md");
 }
 
 #[test]
