@@ -1,17 +1,14 @@
 //! The examples of the manual that need `curl`, `aws` or a bucket.
 
+use std::collections::BTreeMap;
+
 use eggs_testkit::{BucketServer, Software};
 use eggs_tests::manual::Reader;
-use eggs_tests::{reserve_port, scratch};
+use eggs_tests::{TOO_LONG, reserve_port, run, scratch};
 
 #[test]
 fn cache() {
     Reader::default().follow("docs/use/cache.md");
-}
-
-#[test]
-fn from_minio() {
-    Reader::default().follow("docs/start/from-minio.md");
 }
 
 fn reader_with_aws() -> Reader {
@@ -29,6 +26,23 @@ fn s3() {
 #[test]
 fn s3_versions() {
     reader_with_aws().follow("docs/use/s3-versions.md");
+}
+
+#[test]
+fn from_minio() {
+    let directory = scratch();
+    let server = BucketServer::start(Software::Minio, directory.path());
+    let mut upload = server.rclone();
+    upload.args(["rcat", &BucketServer::remote("hello")]);
+    let uploaded = run(&mut upload, b"hello\n", TOO_LONG);
+    assert_eq!(uploaded.code, Some(0), "{}", uploaded.stderr);
+
+    let variables = BTreeMap::from_iter(server.variables(server.address()));
+    let mut reader = reader_with_aws();
+    reader.set("MINIO", format!("http://{}", server.address()));
+    reader.set("MINIO_ROOT_USER", &variables["AWS_ACCESS_KEY_ID"]);
+    reader.set("MINIO_ROOT_PASSWORD", BucketServer::SECRET);
+    reader.follow("docs/start/from-minio.md");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The manual's pages about three hosts, with each example on the hosts that it names.
+//! The manual's pages about several machines, with each example on the hosts that it names.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,7 @@ fn machines(site: &Site) -> Machines {
 
 fn follow(machines: &Machines, examples: Vec<Example>) {
     let mut invitations: Vec<String> = Vec::new();
+    let mut logins: Vec<String> = Vec::new();
     for example in examples {
         assert!(!example.hosts.is_empty(), "{example}\nnames no host");
         for host in &example.hosts {
@@ -24,13 +25,29 @@ fn follow(machines: &Machines, examples: Vec<Example>) {
             if command.contains("LINE") {
                 command = command.replace("LINE", &invitations.pop().expect("an invitation"));
             }
+            if command.contains("LOGIN") {
+                command = command.replace("LOGIN", &logins.pop().expect("a login"));
+            }
             let outcome = machines[host.as_str()].run(&command);
             let output = outcome.text() + &outcome.stderr;
             example.check(outcome.code, &output);
-            let printed = output.split_whitespace().filter(|word| word.starts_with("eggs-invite-"));
-            invitations.extend(printed.map(str::to_owned));
+            invitations.extend(words_starting("eggs-invite-", &output));
+            logins.extend(words_starting("eggs-login-", &output));
         }
     }
+}
+
+fn words_starting(prefix: &str, text: &str) -> Vec<String> {
+    text.split_whitespace().filter(|word| word.starts_with(prefix)).map(str::to_owned).collect()
+}
+
+#[test]
+fn home_server() {
+    let site = Site::new();
+    let names = [("server", 1), ("laptop", 2)];
+    let machines = BTreeMap::from(names.map(|(name, number)| (name, site.machine(name, number))));
+    follow(&machines, examples("docs/start/home-server.md"));
+    assert_eq!(machines["server"].ok("eggsctl cat /photos/beach.jpg | tail -1").trim(), "100000");
 }
 
 #[test]
