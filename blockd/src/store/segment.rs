@@ -219,6 +219,11 @@ impl Lane {
         let (segment, offset) = (Arc::clone(&open.segment), open.end);
         let extent = record.extent(offset);
         let hold = Hold::take(store, &segment);
+        if store.is_hard_disk() {
+            // ext4 would place a header that is written first apart from its block, which costs each read a second seek. The caller
+            // allocates again, and handles a failure.
+            let _ = segment.file.allocate(u64::from(offset), extent.bytes(), true);
+        }
         let header = record.encode(store.seal_key(), segment.number, u64::from(offset));
         segment.file.write_all(&header, u64::from(offset)).map_err(io_error("write a block's header"))?;
         open.end = extent.end;
