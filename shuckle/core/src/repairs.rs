@@ -66,7 +66,7 @@ pub fn lost(map: &pb::ClusterMapReply) -> Option<String> {
 pub fn lost_spans(map: &pb::ClusterMapReply) -> u64 {
     let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
     let repairs = || tasks.clone().filter(|task| task.kind() == JanitorTaskRepair);
-    // A span may be on several disks. Spans with damaged blocks on none of these disks belong to no disk's task.
+    // A span may be on several disks. The janitors report those that are not on the worst disk in the task about no disk.
     let on_disks = repairs().filter(|task| task.about != 0).map(|task| task.spans_lost).max().unwrap_or(0);
     let elsewhere = repairs().filter(|task| task.about == 0).map(|task| task.spans_lost).max().unwrap_or(0);
     on_disks.saturating_add(elsewhere)
@@ -150,7 +150,7 @@ pub fn task_kind(kind: pb::JanitorTaskKind) -> &'static str {
 
 /// The remaining time of a task at its present rate.
 pub fn left(task: &pb::JanitorTask) -> Option<Duration> {
-    if task.kind() == pb::JanitorTaskKind::JanitorTaskCollect {
+    if task.kind() == pb::JanitorTaskKind::JanitorTaskCollect || task.seconds_left > 0 {
         return (task.seconds_left > 0).then(|| Duration::from_secs(task.seconds_left));
     }
     let bytes = task.bytes_total.checked_sub(task.bytes_done).filter(|&left| left > 0)?;

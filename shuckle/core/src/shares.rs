@@ -184,7 +184,26 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
     let whole = parts.values().filter_map(|parts| whole(parts, sharing.len()));
     let mut tasks: Vec<pb::JanitorTask> = tasks.into_values().chain(whole).collect();
     tasks.sort_by_key(|task| (task.kind, task.least_redundancy, task.about));
+    forecast_repairs(&mut tasks);
     tasks
+}
+
+/// The spans of all disks wait in the same queues, the most urgent first. So a disk is done when all that are as urgent are, and its own
+/// rate says little. `tasks` are sorted by urgency.
+fn forecast_repairs(tasks: &mut [pb::JanitorTask]) {
+    let bytes_left = |task: &pb::JanitorTask| task.bytes_total.saturating_sub(task.bytes_done);
+    let is_moving = |task: &&mut pb::JanitorTask| {
+        task.kind() == JanitorTaskRepair && task.bytes_per_second > 0 && bytes_left(task) > 0
+    };
+    let mut moving = Vec::from_iter(tasks.iter_mut().filter(is_moving));
+    let rate = moving.iter().map(|task| task.bytes_per_second).fold(0, u64::saturating_add);
+    let mut bytes = 0;
+    for alike in moving.chunk_by_mut(|one, other| one.least_redundancy == other.least_redundancy) {
+        bytes = alike.iter().map(|task| bytes_left(task)).fold(bytes, u64::saturating_add);
+        for task in alike {
+            task.seconds_left = bytes.div_ceil(rate);
+        }
+    }
 }
 
 /// Adds what the other janitors report of collection, garbage and tiering to the tasks of the chosen one.

@@ -85,6 +85,20 @@ fn only_the_first_janitor_calls_a_disk_empty() {
 }
 
 #[test]
+fn disks_that_are_equally_urgent_end_together() {
+    let disk = |about, least_redundancy, bytes_total, bytes_per_second| pb::JanitorTask {
+        about,
+        bytes_total,
+        bytes_per_second,
+        ..repair(0, 9, least_redundancy)
+    };
+    let tasks = vec![disk(1, 1, 300, 1), disk(2, 1, 100, 7), disk(3, 2, 600, 2), disk(4, 2, 9000, 0)];
+    let tasks = heard([janitor("a", tasks.clone()), janitor("b", tasks)]).info(NOW).unwrap().tasks;
+    let left = tasks.iter().map(|task| crate::repairs::left(task).map(|left| left.as_secs()));
+    assert_eq!(Vec::from_iter(left), [Some(40), Some(40), Some(100), None]);
+}
+
+#[test]
 fn shared_tasks_add_up_and_the_others_are_those_of_the_chosen_janitor() {
     let task = |kind: pb::JanitorTaskKind, spans_done, state: &str| pb::JanitorTask {
         kind: kind.into(),
