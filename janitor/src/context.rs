@@ -325,7 +325,7 @@ impl Context {
             backups: works.then(|| self.backup_report()),
             share: Some(share.into()),
             totals: Some(self.propagated.lock().report(self.upkeep_share(), &self.map.get())),
-            stuck: self.headway.lock().is_stuck(self.now()),
+            stuck: self.headway.lock().wants_relief(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),
             upkeep: Some(self.upkeep_report()),
         })

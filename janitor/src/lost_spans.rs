@@ -17,34 +17,25 @@ const ASKED_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct LostSpans {
     all: BTreeSet<SpanKey>,
-    /// Spans whose damaged blocks are not on a disk that should be emptied, so that no disk's task counts them.
-    elsewhere: BTreeSet<SpanKey>,
 }
 
 impl LostSpans {
-    /// `counted` means that the task of a disk counts the span.
-    pub fn insert(&mut self, key: SpanKey, counted: bool) {
-        let room = self.all.len() < QUEUE_MAX;
-        let new = room && self.all.insert(key);
-        if counted {
-            self.elsewhere.remove(&key);
-        } else if new {
-            self.elsewhere.insert(key);
+    pub fn insert(&mut self, key: SpanKey) {
+        if self.all.len() < QUEUE_MAX {
+            self.all.insert(key);
         }
     }
 
     /// Adds the spans of an earlier round, because this one has not seen all.
     pub fn extend(&mut self, before: &LostSpans) {
-        for &key in &before.all {
-            self.insert(key, !before.elsewhere.contains(&key));
-        }
+        before.all.iter().for_each(|&key| self.insert(key));
     }
 
-    /// Shows their number, and names new ones in the log.
-    pub async fn tell(&self, context: &Context, before: &LostSpans) {
+    /// Shows their number, and names new ones in the log. `on_worst_disk` of them are in the count of that disk's task.
+    pub async fn tell(&self, context: &Context, before: &LostSpans, on_worst_disk: u64) {
         // The janitors of `eggsctl up` have one gauge together.
         metrics::gauge!("eggs_janitor_lost_spans").increment(self.all.len() as f64 - before.all.len() as f64);
-        let elsewhere = self.elsewhere.len() as u64;
+        let elsewhere = (self.all.len() as u64).saturating_sub(on_worst_disk);
         context.board.repair_on_the_whole(context.now(), |task| {
             (task.spans_lost, task.spans_total) = (elsewhere, elsewhere);
         });
@@ -100,31 +91,26 @@ mod tests {
     }
 
     #[test]
-    fn each_lost_span_is_counted_once_by_its_disk_or_on_the_whole() {
+    fn each_lost_span_is_counted_once() {
         let mut lost = LostSpans::default();
-        lost.insert(key(1, 0), false);
-        lost.insert(key(1, 0), true);
-        lost.insert(key(2, 0), true);
-        lost.insert(key(2, 0), false);
-        lost.insert(key(3, 0), false);
-        assert_eq!((lost.all.len(), lost.elsewhere.len()), (3, 1));
+        [1, 1, 2, 3].into_iter().for_each(|file| lost.insert(key(file, 0)));
         let mut next = LostSpans::default();
-        next.insert(key(3, 0), true);
+        next.insert(key(3, 0));
         next.extend(&lost);
-        assert_eq!((next.all.len(), next.elsewhere.len()), (3, 0), "a round that met one keeps the others");
+        assert_eq!(next.all.len(), 3, "a round that met one keeps the others");
     }
 
     #[test]
     fn what_is_new_is_named_and_not_more_than_fits_a_line() {
         let (mut before, mut now) = (LostSpans::default(), LostSpans::default());
-        before.insert(key(1, 0), false);
+        before.insert(key(1, 0));
         now.extend(&before);
         assert_eq!(now.new_since(&before), (0, BTreeSet::new()));
-        now.insert(key(1, 100), false);
-        now.insert(key(1, 200), false);
+        now.insert(key(1, 100));
+        now.insert(key(1, 200));
         assert_eq!(now.new_since(&before), (2, [InodeId(1)].into()));
         for file in 0..100 {
-            now.insert(key(file, 300), false);
+            now.insert(key(file, 300));
         }
         let (spans, files) = now.new_since(&before);
         let named = named(&files);

@@ -132,16 +132,17 @@ mod tests {
         board.update(Kind::JanitorTaskRepair, 7, Time(2 * second), |task| task.bytes_done = 50_000);
         board.say(Kind::JanitorTaskScrub, 0, Time(2 * second), "a\nb");
         board.update(Kind::JanitorTaskRestripe, 0, Time(2 * second), |task| task.state = "/x\n".repeat(500));
-        let tasks = board.tasks(Time(2 * second));
-        assert_eq!((tasks[0].bytes_per_second, tasks[0].started_at), (50_000, second));
+        assert_eq!(board.tasks(Time(2 * second))[0].bytes_per_second, 0, "too early to say");
+        let tasks = board.tasks(Time(11 * second));
+        assert_eq!((tasks[0].bytes_per_second / 1000, tasks[0].started_at), (4, second));
         assert_eq!(tasks[1].state, "a b");
-        board.stand_still(Kind::JanitorTaskRepair, 7, Time(2 * second));
-        assert_eq!(board.tasks(Time(2 * second))[0].bytes_per_second, 0);
+        board.stand_still(Kind::JanitorTaskRepair, 7, Time(11 * second));
+        assert_eq!(board.tasks(Time(22 * second))[0].bytes_per_second, 0);
         assert!(tasks[2].state.len() <= STATE_BYTES_MAX && tasks[2].state.starts_with("/x /x "));
         board.retain(Kind::JanitorTaskRepair, |about| about != 7);
         board.retain(Kind::JanitorTaskScrub, |_| false);
         board.retain(Kind::JanitorTaskRestripe, |_| false);
-        assert!(board.tasks(Time(3 * second)).is_empty());
+        assert!(board.tasks(Time(23 * second)).is_empty());
         assert!(one_line(&"é".repeat(500)).len() <= STATE_BYTES_MAX);
     }
 }

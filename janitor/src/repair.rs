@@ -6,8 +6,10 @@
 //! is being written there (JA-11).
 
 mod helping;
+mod lagging;
 pub(crate) mod scan;
 pub(crate) mod span;
+mod tally;
 mod yielding;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +30,7 @@ use tokio::task::JoinSet;
 
 use self::scan::Unanswered;
 use self::span::Fixed;
+use self::tally::{Left, Tally};
 use crate::claims::RecentClaims;
 use crate::context::{Context, disk_repairs};
 use crate::lost_spans::LostSpans;
@@ -46,58 +49,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const HEARD_OF: Duration = Duration::from_secs(10);
 /// An empty disk is searched again after this time, for blocks that were being written when it was drained.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-
-/// The progress of a disk.
-#[derive(Debug, Clone, Default)]
-struct Tally {
-    done: u64,
-    bytes_done: u64,
-    /// Spans that this round has found and not repaired yet.
-    left: u64,
-    bytes_left: u64,
-    /// The bytes among them that cannot be moved now, because their spans are lost or there is no room.
-    bytes_stuck: u64,
-    lost: u64,
-    /// How many of the spans that are not repaired can lose so many blocks.
-    redundancies: BTreeMap<i32, u64>,
-    /// Spans that will be tried again, and why the last one failed.
-    failed: u64,
-    trouble: String,
-}
-
-impl Tally {
-    /// The tally at the beginning of a new round.
-    fn anew(&self) -> Tally {
-        Tally { done: self.done, bytes_done: self.bytes_done, ..Tally::default() }
-    }
-
-    /// Counts a span that was tried and still has this many bytes on the disk.
-    fn not_done(&mut self, bytes: u64, why: &Left) {
-        match why {
-            Left::Lost => {
-                (self.left, self.lost) = (self.left.saturating_sub(1), self.lost + 1);
-                self.bytes_stuck += bytes;
-            }
-            Left::NoRoom(trouble) => {
-                self.bytes_stuck += bytes;
-                (self.failed, self.trouble) = (self.failed + 1, trouble.clone());
-            }
-            Left::Failed(trouble) => (self.failed, self.trouble) = (self.failed + 1, trouble.clone()),
-        }
-    }
-
-    /// Whether nothing of the rest can be done now.
-    fn stands_still(&self) -> bool {
-        self.bytes_stuck > 0 && self.bytes_left <= self.bytes_stuck
-    }
-}
-
-/// Why a span is not repaired.
-enum Left {
-    Lost,
-    NoRoom(String),
-    Failed(String),
-}
 
 pub(crate) async fn run(context: &Arc<Context>) {
     let mut tallies: BTreeMap<BlockServiceId, Tally> = BTreeMap::new();
@@ -130,8 +81,11 @@ pub(crate) async fn run(context: &Arc<Context>) {
         let reports = context.map.get().block_services.iter().any(|info| info.reported_blocks > 0);
         if share == Share::NONE || (services.is_empty() && !reports) {
             context.headway.lock().pause();
+            if !context.is_repairing() {
+                context.headway.lock().repair_ended();
+            }
             pause = PAUSE;
-            LostSpans::default().tell(context, &lost).await;
+            LostSpans::default().tell(context, &lost, 0).await;
             lost = LostSpans::default();
             tokio::time::sleep(LOOK).await;
             continue;
@@ -142,6 +96,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         let (nothing_on, found) = tokio::select! {
             ended = round.go_and_help(&services) => ended,
             never = round.yielding.watch(context) => match never {},
+            never = round.watch_for_lag() => match never {},
         };
         empty.retain(|id, _| !services.contains(id));
         empty.extend(nothing_on.into_iter().map(|id| (id, Instant::now())));
@@ -156,7 +111,8 @@ pub(crate) async fn run(context: &Arc<Context>) {
         if found.is_err() || round.is_overtaken() || progress.is_cut_short {
             lost_now.extend(&lost);
         }
-        lost_now.tell(context, &lost).await;
+        let on_worst_disk = worst_disk(&context.map.get()).and_then(|disk| tallies.get(&disk));
+        lost_now.tell(context, &lost, on_worst_disk.map_or(0, |tally| tally.lost)).await;
         lost = lost_now;
         if done > 0 && failed == 0 && found.is_ok() {
             pause = PAUSE;
@@ -175,6 +131,11 @@ pub(crate) async fn run(context: &Arc<Context>) {
             () = context.until(|map| !finished(map).is_subset(&before)), if share.is_first() => {}
         }
     }
+}
+
+/// The disk with the most lost spans. The registry counts those of this disk, and adds what the janitors report beside them.
+fn worst_disk(map: &pb::ClusterMapReply) -> Option<BlockServiceId> {
+    disk_repairs(map).max_by_key(|task| (task.spans_lost, task.about)).map(|task| BlockServiceId(task.about))
 }
 
 /// The disks on which no janitor has a span left, each with the number of repaired spans.
@@ -214,6 +175,8 @@ struct Progress {
     lost: LostSpans,
     done: u64,
     failed: u64,
+    /// The longest block that was found.
+    block_bytes_max: u64,
     /// The queue was dropped for a new count.
     is_cut_short: bool,
     /// Disks on which something is still being written.
@@ -356,13 +319,13 @@ impl Round {
                         format!("{} being written there", text::count(files, "file is", "files are"))
                     }
                 };
-                self.update(service, |_| {});
+                self.update(service, Tally::end_count);
                 self.progress.lock().waiting.insert(service, state);
             } else if search.is_empty() {
                 nothing_on.push(service);
             } else if search.has_found() || unanswered.first().is_none() {
                 // The disk has files of other shares, or what this janitor had left is gone.
-                self.update(service, |_| {});
+                self.update(service, Tally::end_count);
             }
         }
         (nothing_on, unanswered.result())
@@ -407,6 +370,9 @@ impl Round {
     }
 
     fn offer(&self, key: SpanKey, need: &Need) {
+        let mut progress = self.progress.lock();
+        progress.block_bytes_max = progress.block_bytes_max.max(need.block_bytes);
+        drop(progress);
         let no_room = self.no_room.lock().contains(key);
         let dropped = self.queue.lock().offer(key, need.urgency(no_room));
         if let Some(dropped) = dropped {
@@ -481,7 +447,7 @@ impl Round {
             Ok(fixed) => {
                 self.no_room.lock().remove(key);
                 if fixed.lost {
-                    self.progress.lock().lost.insert(key, !parts.is_empty());
+                    self.progress.lock().lost.insert(key);
                 }
                 for Part { service, bytes: found, redundancy } in parts {
                     let blocks = fixed.replaced.iter().filter(|(from, _)| *from == service).count();
@@ -537,7 +503,7 @@ impl Round {
             task.spans_done = tally.done;
             task.spans_total = tally.done + tally.left + tally.lost;
             task.bytes_done = tally.bytes_done;
-            task.bytes_total = tally.bytes_done + tally.bytes_left;
+            task.bytes_total = tally.bytes_total();
             task.spans_lost = tally.lost;
             task.least_redundancy = match tally.redundancies.iter().find(|(_, spans)| **spans > 0) {
                 Some((&least, _)) => clamped(least),
@@ -545,7 +511,8 @@ impl Round {
                 None => task.least_redundancy,
             };
         });
-        if tally.stands_still() && self.found_all.load(Ordering::Acquire) {
+        // A part of the total would give too short a forecast.
+        if !tally.was_counted || tally.stands_still() && self.found_all.load(Ordering::Acquire) {
             self.context.board.stand_still(Repair, service.0, self.context.now());
         }
     }
@@ -605,19 +572,6 @@ mod tests {
         assert!(!work_begins(HEAD_START - 1, Duration::ZERO));
         assert!(work_begins(HEAD_START, Duration::ZERO));
         assert!(work_begins(1, HEAD_START_TIME), "some shard is silent");
-    }
-
-    #[test]
-    fn a_disk_stands_still_when_only_what_is_lost_or_has_no_room_is_left() {
-        let mut tally = Tally { left: 4, bytes_left: 400, done: 7, ..Tally::default() };
-        tally.not_done(100, &Left::Lost);
-        tally.not_done(100, &Left::NoRoom("too few disks".to_owned()));
-        tally.not_done(100, &Left::Failed("no answer".to_owned()));
-        assert!(!tally.stands_still(), "one can be tried again, one was not tried yet");
-        assert_eq!((tally.left, tally.lost, tally.failed, &tally.trouble[..]), (3, 1, 2, "no answer"));
-        tally.bytes_left -= 200;
-        assert!(tally.stands_still());
-        assert_eq!((tally.anew().done, tally.anew().failed, tally.anew().bytes_left), (7, 0, 0));
     }
 
     #[test]

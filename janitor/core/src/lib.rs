@@ -52,6 +52,7 @@
 //!   drive for a block. Only then may it survive less than it was written for, and only if the cluster has fewer drives for good.
 //! - **JA-18** While users are busy, a janitor repairs one span at a time, for about half of the time. A span without a block to spare
 //!   never waits for that.
+//! - **JA-19** A janitor whose repairs are far slower than those of most others asks to be left without a share, until the repair ends.
 //!
 //! Spans move to buckets, and trees are exported there:
 //!
@@ -114,6 +115,7 @@ pub mod expiry;
 pub mod exports;
 pub mod garbage;
 pub mod glance;
+pub mod lap;
 pub mod limits;
 pub mod lost;
 pub mod marked;

@@ -17,6 +17,8 @@ const LONG_FILE_BLOCKS: u32 = 16;
 pub const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// A stuck janitor asks for a share again after this time, since only trying shows whether it works again.
 pub const STUCK_FOR: Duration = Duration::from_secs(120);
+/// A janitor that was far too slow asks for a share again after this time at the latest. Each try makes all janitors search again.
+const SLOW_FOR: Duration = Duration::from_secs(3600);
 /// A span that has made a janitor stuck does not do so again for this long. After that it is handed over again,
 /// because the other janitors may have recovered.
 const HANDED_OVER_FOR: Duration = Duration::from_secs(3600);
@@ -238,6 +240,7 @@ pub struct Headway {
     /// Spans that have failed since then.
     failing: BTreeSet<SpanKey>,
     stuck_at: Option<Time>,
+    slow_at: Option<Time>,
     /// Spans that have made this janitor stuck, and when.
     handed_over: BTreeMap<SpanKey, Time>,
 }
@@ -272,6 +275,25 @@ impl Headway {
             self.pause();
             self.stuck_at = Some(now);
         }
+    }
+
+    /// Its repairs succeed, but far too slowly (JA-19).
+    pub fn fell_behind(&mut self, now: Time) {
+        self.slow_at = Some(now);
+    }
+
+    /// No janitor has a disk to repair any more.
+    pub fn repair_ended(&mut self) {
+        self.slow_at = None;
+    }
+
+    pub fn is_slow(&self, now: Time) -> bool {
+        self.slow_at.is_some_and(|at| now.since(at) < SLOW_FOR)
+    }
+
+    /// Whether it asks the registry to give its share to others.
+    pub fn wants_relief(&self, now: Time) -> bool {
+        self.is_stuck(now) || self.is_slow(now)
     }
 
     pub fn is_stuck(&self, now: Time) -> bool {

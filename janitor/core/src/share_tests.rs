@@ -185,3 +185,14 @@ fn each_span_has_one_deputy_which_is_not_its_owner() {
         assert_eq!(deputies.len() as u32, count.min(8) - 1);
     }
 }
+
+#[test]
+fn a_slow_janitor_wants_relief_until_the_repair_ends_or_its_time_is_over() {
+    let (mut headway, now) = (Headway::default(), Time(1));
+    headway.fell_behind(now);
+    headway.succeeded();
+    assert!(headway.wants_relief(now.saturating_add(STUCK_FOR)), "its last spans still succeed");
+    assert!(!headway.wants_relief(now.saturating_add(SLOW_FOR)));
+    headway.repair_ended();
+    assert!(!headway.wants_relief(now));
+}

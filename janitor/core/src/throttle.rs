@@ -92,6 +92,8 @@ pub struct Rate {
 
 const HALF_LIFE: f64 = 5.0;
 const STEADY_HALF_LIFE: f64 = 120.0;
+/// A steady rate is 0 until it is of this many seconds, since the first results come late.
+const STEADY_SECONDS_MIN: f64 = 9.0;
 
 impl Rate {
     /// Since `now`.
@@ -116,7 +118,8 @@ impl Rate {
 
     pub fn per_second(&mut self, now: Time) -> u64 {
         self.add(0, now);
-        if self.seconds > 0.0 { (self.amount / self.seconds) as u64 } else { 0 }
+        let seconds_min = if self.is_steady { STEADY_SECONDS_MIN } else { 0.0 };
+        if self.seconds > seconds_min { (self.amount / self.seconds) as u64 } else { 0 }
     }
 }
 

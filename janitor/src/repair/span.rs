@@ -9,7 +9,7 @@ use eggs_client::{ClientError, Refusal, Span};
 use eggs_janitor_core::rebalance::can_move;
 use eggs_janitor_core::spread::step;
 use eggs_janitor_core::tiers::{returns_to_disks, storage_on_return};
-use eggs_janitor_core::{Need, SpanKey};
+use eggs_janitor_core::{Need, Share, SpanKey};
 use eggs_proto::limits::{BLOCKS_PER_SPAN_MAX, LEVEL_NEEDS};
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 
@@ -213,6 +213,7 @@ async fn replace(
         let written = tokio::select! {
             written = write_all(context, key.file, &span, &placement, &need, may_leave) => written,
             () = until_changed(context, key, &span), if attempt < TRIES => Err(Failed::Left),
+            () = until_relieved(context) => Err(Failed::Relieved),
         };
         let swapped = match written {
             Ok(proofs) => {
@@ -236,6 +237,9 @@ async fn replace(
                 abandon(context, &placement, key.file).await;
                 match failed {
                     Failed::Left => {}
+                    Failed::Relieved => {
+                        return Err(ClientError::Invalid("other janitors take over".to_owned()));
+                    }
                     Failed::Span(_) if attempt < TRIES && has_changed(context, key, &span).await => {}
                     Failed::Block(service, why) if attempt < TRIES => {
                         tracing::warn!(file = %key.file, block_service = %BlockServiceId(service), why, "copy not written; placing it elsewhere");
@@ -264,6 +268,11 @@ async fn until_changed(context: &Context, key: SpanKey, span: &Span) {
             return;
         }
     }
+}
+
+async fn until_relieved(context: &Context) {
+    let is_slow = || context.headway.lock().is_slow(context.now());
+    context.until(|map| Share::of(map, context.boot) == Share::NONE && is_slow()).await;
 }
 
 /// Whether another janitor has been quicker.
@@ -300,6 +309,8 @@ async fn change_copy(
 enum Failed {
     /// The copies were given up, because their host is slow or the span has changed.
     Left,
+    /// This janitor is too slow, and has no share any more.
+    Relieved,
     /// A block service does not accept its copy.
     Block(u64, String),
     Span(ClientError),

@@ -38,6 +38,10 @@ impl Yielding {
         }
     }
 
+    pub fn are_users_busy(&self) -> bool {
+        *self.are_users_busy.borrow()
+    }
+
     /// Waits until a repair that is not urgent may begin. It keeps the result until it ends.
     pub async fn turn(&self) -> Option<Turn<'_>> {
         let mut are_busy = self.are_users_busy.subscribe();

@@ -86,7 +86,7 @@ fn members(janitor: &pb::JanitorInfo) -> String {
 /// What a janitor does, in words: `1/3 of the files`, or why it has no share.
 fn share(member: &pb::JanitorMember) -> String {
     match member.share.map_or(0, |share| share.count) {
-        0 if member.stuck => "none: its repairs fail, see its log".to_owned(),
+        0 if member.stuck => "none: its repairs fail or are slow, see its log".to_owned(),
         0 => "none until all janitors are upgraded".to_owned(),
         1 => "all files".to_owned(),
         count => format!("1/{count} of the files"),

@@ -88,7 +88,7 @@ pub struct Janitor {
     pub address: String,
     /// Whether it has a share of the files.
     pub shares: bool,
-    /// Its repairs fail.
+    /// Its repairs fail, or are far slower than those of the others.
     pub stuck: bool,
     /// Bytes of blocks that it has written since it started.
     pub bytes_moved: u64,

@@ -371,6 +371,38 @@ fn what_damage_has_taken_is_called_lost() {
 }
 
 #[test]
+fn lost_spans_are_counted_once_whichever_disks_they_were_on() {
+    let cluster = Cluster::start(&["--disks", "12"]);
+    let gone = ["00", "01", "02", "03", "04"];
+    let paths = gone.map(|disk| cluster.disk(disk).display().to_string());
+    let lost = runtime().block_on(async {
+        let client = cluster.up.client().await;
+        let mut disks = client.cluster_map().await.unwrap().block_services;
+        disks.retain(|disk| paths.contains(&disk.path));
+        let mut lost = 0;
+        for file in files_below(&cluster.source) {
+            let path = format!("/data/{}", file.strip_prefix(&cluster.source).unwrap().display());
+            let spans = client.spans(client.stat(&path).await.unwrap().inode).await.unwrap();
+            for pb::Blocks { blocks, parity, .. } in spans.into_iter().filter_map(|span| span.blocks) {
+                let missing =
+                    blocks.iter().filter(|block| disks.iter().any(|it| it.id == block.block_service));
+                lost += u32::from(missing.count() > parity as usize);
+            }
+        }
+        lost
+    });
+    assert!(lost > 0, "half of all stripes have three blocks there");
+    for segment in gone.into_iter().flat_map(|disk| files_below(&cluster.disk(disk).join("segments"))) {
+        fs::File::create(segment).unwrap();
+    }
+    cluster.ctl().ok(&format!("disk remove --yes {}", paths.join(" ")));
+    until("the registry has their number", LIMIT, || {
+        (cluster.metric("eggs_shuckle_lost_spans") == f64::from(lost)).then_some(())
+    });
+    cluster.up.stop();
+}
+
+#[test]
 fn what_there_is_no_room_for_does_not_hold_up_the_rest() {
     let folder = scratch();
     let source = folder.path().join("source");

@@ -1,0 +1,52 @@
+//! A janitor that repairs far more slowly than the others leaves its share to them (JA-19).
+
+use std::convert::Infallible;
+use std::sync::atomic::Ordering;
+
+use eggs_janitor_core::lap::{Flight, Lap, Standings};
+
+use super::{LOOK, Round};
+
+impl Round {
+    /// Compares this janitor with the others, until it is dropped.
+    pub(super) async fn watch_for_lag(&self) -> Infallible {
+        let mut start = self.standings();
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let now = self.standings();
+            let spans = self.context.settings.repairs_in_flight;
+            let flight = Flight { spans, block_bytes_max: self.progress.lock().block_bytes_max };
+            let lap = if self.works_flat_out() { now.since(&start, flight) } else { Lap::KeptUp };
+            if lap == Lap::FarBehind {
+                tracing::warn!(
+                    "repair is far slower here than on other hosts: their janitors take over this share"
+                );
+                self.context.headway.lock().fell_behind(now.at);
+            }
+            if lap != Lap::GoesOn {
+                start = now;
+            }
+        }
+    }
+
+    /// Whether it has spans that can be repaired, and neither users nor its settings hold it back.
+    fn works_flat_out(&self) -> bool {
+        let settings = &self.context.settings;
+        let is_limited = settings.repair_rate > 0 || settings.disk_share < 100;
+        let next = self.queue.lock().first();
+        let has_work = next.is_some_and(|next| !next.lost && !next.no_room && !next.only_to_move);
+        has_work && !is_limited && !self.yielding.are_users_busy()
+    }
+
+    fn standings(&self) -> Standings {
+        let map = self.context.map.get();
+        let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
+        let others = members.filter(|member| member.boot != self.context.boot && member.share.is_some());
+        Standings {
+            at: self.context.now(),
+            own_spans: self.progress.lock().done,
+            own_bytes: self.context.bytes_moved.load(Ordering::Relaxed),
+            others_bytes: others.map(|member| (member.boot, member.bytes_moved)).collect(),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! What a janitor has repaired of one disk, and what is left.
+
+use std::collections::BTreeMap;
+
+/// The progress of a disk.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Tally {
+    pub done: u64,
+    pub bytes_done: u64,
+    /// Spans that this round has found and not repaired yet.
+    pub left: u64,
+    pub bytes_left: u64,
+    /// The bytes among them that cannot be moved now, because their spans are lost or there is no room.
+    pub bytes_stuck: u64,
+    pub lost: u64,
+    /// How many of the spans that are not repaired can lose so many blocks.
+    pub redundancies: BTreeMap<i32, u64>,
+    /// Spans that will be tried again, and why the last one failed.
+    pub failed: u64,
+    pub trouble: String,
+    /// The total of the round before, until this round has found everything. On a large disk that takes minutes.
+    bytes_expected: u64,
+    /// Whether any round has searched the whole disk.
+    pub was_counted: bool,
+}
+
+impl Tally {
+    /// The tally at the beginning of a new round.
+    pub fn anew(&self) -> Tally {
+        Tally {
+            done: self.done,
+            bytes_done: self.bytes_done,
+            bytes_expected: self.bytes_total(),
+            was_counted: self.was_counted,
+            ..Tally::default()
+        }
+    }
+
+    pub fn bytes_total(&self) -> u64 {
+        self.bytes_expected.max(self.bytes_done + self.bytes_left)
+    }
+
+    /// The round has found all spans on the disk.
+    pub fn end_count(&mut self) {
+        self.bytes_expected = 0;
+        self.was_counted = true;
+    }
+
+    /// Counts a span that was tried and still has this many bytes on the disk.
+    pub fn not_done(&mut self, bytes: u64, why: &Left) {
+        match why {
+            Left::Lost => {
+                (self.left, self.lost) = (self.left.saturating_sub(1), self.lost + 1);
+                self.bytes_stuck += bytes;
+            }
+            Left::NoRoom(trouble) => {
+                self.bytes_stuck += bytes;
+                (self.failed, self.trouble) = (self.failed + 1, trouble.clone());
+            }
+            Left::Failed(trouble) => (self.failed, self.trouble) = (self.failed + 1, trouble.clone()),
+        }
+    }
+
+    /// Whether nothing of the rest can be done now.
+    pub fn stands_still(&self) -> bool {
+        self.bytes_stuck > 0 && self.bytes_left <= self.bytes_stuck
+    }
+}
+
+/// Why a span is not repaired.
+pub(super) enum Left {
+    Lost,
+    NoRoom(String),
+    Failed(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_stands_still_when_only_what_is_lost_or_has_no_room_is_left() {
+        let mut tally = Tally { left: 4, bytes_left: 400, done: 7, ..Tally::default() };
+        tally.not_done(100, &Left::Lost);
+        tally.not_done(100, &Left::NoRoom("too few disks".to_owned()));
+        tally.not_done(100, &Left::Failed("no answer".to_owned()));
+        assert!(!tally.stands_still(), "one can be tried again, one was not tried yet");
+        assert_eq!((tally.left, tally.lost, tally.failed, &tally.trouble[..]), (3, 1, 2, "no answer"));
+        tally.bytes_left -= 200;
+        assert!(tally.stands_still());
+        assert_eq!((tally.anew().done, tally.anew().failed, tally.anew().bytes_left), (7, 0, 0));
+    }
+
+    #[test]
+    fn the_total_stays_while_a_new_round_counts_again() {
+        let mut first = Tally { bytes_done: 100, bytes_left: 900, ..Tally::default() };
+        assert!(!first.anew().was_counted, "its search was cut short");
+        first.end_count();
+        let mut second = first.anew().anew();
+        second.bytes_left = 200;
+        assert_eq!((second.was_counted, second.bytes_total()), (true, 1000));
+        second.end_count();
+        assert_eq!(second.bytes_total(), 300, "deputies have done the rest");
+    }
+}
