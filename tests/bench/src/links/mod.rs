@@ -214,32 +214,40 @@ impl Lab<'_> {
         Ok(started)
     }
 
-    /// Janitors divide spans by a hash. A real disk has a million, so this cluster gets many short ones instead of a few long ones.
     fn repair(&self, report: &mut Report) -> Result<()> {
+        self.repair_row(report, "repair", 0)?;
+        self.repair_row(report, "repair_slow_host", 1)
+    }
+
+    /// Janitors divide spans by a hash. A real disk has a million, so this cluster gets many short ones instead of a few long ones.
+    fn repair_row(&self, report: &mut Report, name: &str, slow_hosts: usize) -> Result<()> {
         const DIRECTORIES_PER_HOST: usize = 3;
         const FILES: usize = 32;
         let last = self.network.hosts() - 1;
         // Two hosts could not take the blocks of a third.
-        if !self.setup.wants("repair") || last <= 2 {
+        if !self.setup.wants(name) || last <= 2 {
             return Ok(());
         }
         let (eggs, mut daemons) = self.start()?;
         let file = Input::new(&self.folder, 2 << 20)?;
-        let tree = self.folder.join("tree");
+        let tree = self.folder.join(name);
         std::fs::create_dir(&tree)?;
-        for name in 0..FILES {
-            std::fs::copy(&file.path, tree.join(name.to_string()))?;
+        for number in 0..FILES {
+            std::fs::copy(&file.path, tree.join(number.to_string()))?;
         }
         self.limit_all(UNLIMITED);
         in_parallel(2, DIRECTORIES_PER_HOST * (last + 1), |n| {
             crc_of_output(eggs.put(&tree, &n.to_string(), 0).arg("-r")).map(drop)
         })?;
         self.limit_all(1.0);
+        (last - slow_hosts..last).for_each(|host| self.limit(host, 0.1));
         let bytes = READ_PER_REBUILT_BYTE * eggs.stored_bytes(last)? as f64;
         drop(daemons.pop());
         sleep(2 * eggs_proto::limits::STALE_AFTER);
         let mut remove = eggs.ctl(&format!("disk remove --yes --wait --host {}", name_of(last)));
-        self.row(report, "repair", bytes, last, || crc_of_output(&mut remove).map(drop))
+        self.row(report, name, bytes, last - slow_hosts, || crc_of_output(&mut remove).map(drop))?;
+        self.limit_all(1.0);
+        Ok(())
     }
 
     fn minio(&self, report: &mut Report) -> Result<()> {
