@@ -149,7 +149,9 @@ fn leads_somewhere(page: &Path, link: &str) -> bool {
 #[test]
 fn every_link_leads_somewhere() {
     let mut pages = pages_in("docs");
-    pages.extend(["README.md", "CHANGELOG.md"].map(|name| checkout().join(name)));
+    pages.extend(
+        ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| checkout().join(name)),
+    );
     let mut broken = Vec::new();
     for page in pages {
         let text = prose(&page).join("\n");

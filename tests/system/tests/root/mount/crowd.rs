@@ -123,7 +123,7 @@ fn write(directory: &Path, writer: usize) {
     }
 }
 
-/// Opens the log. If the programs of the other mount save it again and again meanwhile, that may fail a few times (docs/reference/limits.md).
+/// Opens the log. If the programs of the other mount save it again and again meanwhile, that may fail a few times (docs/reference/known-issues.md).
 fn append(log: &Path) -> File {
     let mut tries = (0..100).map(|_| OpenOptions::new().append(true).create(true).open(log));
     let is_final = |opened: &io::Result<File>| {

@@ -66,7 +66,7 @@ describe merged | diff expected.txt - >&2
 umount merged
 overlay other merged
 describe merged | diff expected.txt - >&2
-# overlayfs checks all hard links by the name that it looked up first. This is the remedy of docs/reference/limits.md.
+# overlayfs checks all hard links by the name that it looked up first. This is the remedy of docs/reference/known-issues.md.
 rm merged/linked
 mount -o remount merged
 rm -r merged/*
