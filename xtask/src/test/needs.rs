@@ -152,7 +152,7 @@ pub const OF_SUITE: &[Need] = &[
         tests: &[
             "^foreign::cloud::(attributes|backups|compat|copies|encrypted|export|holds|janitors|needs|others|peers|reach|sync|tiers|versions)::",
             "^foreign::s3::(beside_minio|doors)::",
-            "^foreign::manual::cloud",
+            "^foreign::manual::(cloud|from_minio)",
         ],
     },
     Need {
@@ -163,7 +163,7 @@ pub const OF_SUITE: &[Need] = &[
     Need {
         what: "the AWS CLI 1.29 or 2.13",
         probe: r"aws --version | grep -E '^aws-cli/(1\.(29|[3-9][0-9])|2\.(1[3-9]|[2-9][0-9]))'",
-        tests: &["^foreign::manual::s3", "^foreign::s3::clients::command_lines"],
+        tests: &["^foreign::manual::(s3|from_minio)", "^foreign::s3::clients::command_lines"],
     },
     Need {
         what: "MinIO's mc, and s3cmd",
