@@ -17,6 +17,8 @@ const ASKED_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct LostSpans {
     all: BTreeSet<SpanKey>,
+    /// How many of them the task of the disk with the most lost spans counts.
+    on_worst_disk: u64,
 }
 
 impl LostSpans {
@@ -29,13 +31,18 @@ impl LostSpans {
     /// Adds the spans of an earlier round, because this one has not seen all.
     pub fn extend(&mut self, before: &LostSpans) {
         before.all.iter().for_each(|&key| self.insert(key));
+        self.note_on_worst_disk(before.on_worst_disk);
     }
 
-    /// Shows their number, and names new ones in the log. `on_worst_disk` of them are in the count of that disk's task.
-    pub async fn tell(&self, context: &Context, before: &LostSpans, on_worst_disk: u64) {
+    pub fn note_on_worst_disk(&mut self, spans: u64) {
+        self.on_worst_disk = self.on_worst_disk.max(spans);
+    }
+
+    /// Shows their number, and names new ones in the log.
+    pub async fn tell(&self, context: &Context, before: &LostSpans) {
         // The janitors of `eggsctl up` have one gauge together.
         metrics::gauge!("eggs_janitor_lost_spans").increment(self.all.len() as f64 - before.all.len() as f64);
-        let elsewhere = (self.all.len() as u64).saturating_sub(on_worst_disk);
+        let elsewhere = (self.all.len() as u64).saturating_sub(self.on_worst_disk);
         context.board.repair_on_the_whole(context.now(), |task| {
             (task.spans_lost, task.spans_total) = (elsewhere, elsewhere);
         });

@@ -65,6 +65,12 @@ pub(crate) async fn run(context: &Arc<Context>) {
             empty.clear();
             context.found_empty.lock().clear();
         }
+        if share == Share::NONE {
+            tallies.clear();
+        }
+        if !context.is_repairing() || !lagging::can_others_take_over(context) {
+            context.headway.lock().forget_lag();
+        }
         let emptied =
             |id: &BlockServiceId| disks.get(*id).is_some_and(eggs_janitor_core::Disk::to_be_emptied);
         empty.retain(|id, _| emptied(id));
@@ -81,11 +87,8 @@ pub(crate) async fn run(context: &Arc<Context>) {
         let reports = context.map.get().block_services.iter().any(|info| info.reported_blocks > 0);
         if share == Share::NONE || (services.is_empty() && !reports) {
             context.headway.lock().pause();
-            if !context.is_repairing() {
-                context.headway.lock().repair_ended();
-            }
             pause = PAUSE;
-            LostSpans::default().tell(context, &lost, 0).await;
+            LostSpans::default().tell(context, &lost).await;
             lost = LostSpans::default();
             tokio::time::sleep(LOOK).await;
             continue;
@@ -111,8 +114,9 @@ pub(crate) async fn run(context: &Arc<Context>) {
         if found.is_err() || round.is_overtaken() || progress.is_cut_short {
             lost_now.extend(&lost);
         }
-        let on_worst_disk = worst_disk(&context.map.get()).and_then(|disk| tallies.get(&disk));
-        lost_now.tell(context, &lost, on_worst_disk.map_or(0, |tally| tally.lost)).await;
+        let worst = worst_disk(&context.map.get()).and_then(|disk| tallies.get(&disk));
+        lost_now.note_on_worst_disk(worst.map_or(0, |tally| tally.lost));
+        lost_now.tell(context, &lost).await;
         lost = lost_now;
         if done > 0 && failed == 0 && found.is_ok() {
             pause = PAUSE;

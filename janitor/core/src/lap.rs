@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use eggs_proto::Time;
 
-/// The others' counts are a heartbeat old, which must not matter.
+/// A lap is much longer than a heartbeat, which is how old the others' counts are.
 const LAP_MIN: Duration = Duration::from_secs(10);
 /// Blocks count when they are complete, so a lap lasts until a usual janitor has moved this many times what one has in flight.
 const FLIGHTS_MIN: u64 = 3;

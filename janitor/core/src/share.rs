@@ -282,8 +282,8 @@ impl Headway {
         self.slow_at = Some(now);
     }
 
-    /// No janitor has a disk to repair any more.
-    pub fn repair_ended(&mut self) {
+    /// It is no longer too slow for a share, because the repair has ended or no other janitor could do it.
+    pub fn forget_lag(&mut self) {
         self.slow_at = None;
     }
 

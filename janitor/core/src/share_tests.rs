@@ -193,6 +193,6 @@ fn a_slow_janitor_wants_relief_until_the_repair_ends_or_its_time_is_over() {
     headway.succeeded();
     assert!(headway.wants_relief(now.saturating_add(STUCK_FOR)), "its last spans still succeed");
     assert!(!headway.wants_relief(now.saturating_add(SLOW_FOR)));
-    headway.repair_ended();
+    headway.forget_lag();
     assert!(!headway.wants_relief(now));
 }

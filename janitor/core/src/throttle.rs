@@ -92,7 +92,7 @@ pub struct Rate {
 
 const HALF_LIFE: f64 = 5.0;
 const STEADY_HALF_LIFE: f64 = 120.0;
-/// A steady rate is 0 until it is of this many seconds, since the first results come late.
+/// A steady rate is 0 until it covers this many seconds, since the first results come late.
 const STEADY_SECONDS_MIN: f64 = 9.0;
 
 impl Rate {

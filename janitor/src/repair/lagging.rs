@@ -6,17 +6,28 @@ use std::sync::atomic::Ordering;
 use eggs_janitor_core::lap::{Flight, Lap, Standings};
 
 use super::{LOOK, Round};
+use crate::context::Context;
+
+/// If all other janitors fail, a slow one is better than none.
+pub(super) fn can_others_take_over(context: &Context) -> bool {
+    let map = context.map.get();
+    let mut members = map.janitor.iter().flat_map(|janitor| &janitor.members);
+    members.any(|member| member.boot != context.boot && !member.stuck)
+}
 
 impl Round {
     /// Compares this janitor with the others, until it is dropped.
     pub(super) async fn watch_for_lag(&self) -> Infallible {
         let mut start = self.standings();
+        let mut failures = 0;
         loop {
             tokio::time::sleep(LOOK).await;
             let now = self.standings();
             let spans = self.context.settings.repairs_in_flight;
             let flight = Flight { spans, block_bytes_max: self.progress.lock().block_bytes_max };
-            let lap = if self.works_flat_out() { now.since(&start, flight) } else { Lap::KeptUp };
+            let failures_before = std::mem::replace(&mut failures, self.progress.lock().failed);
+            let is_comparable = failures == failures_before && self.works_flat_out();
+            let lap = if is_comparable { now.since(&start, flight) } else { Lap::KeptUp };
             if lap == Lap::FarBehind {
                 tracing::warn!(
                     "repair is far slower here than on other hosts: their janitors take over this share"
@@ -29,13 +40,13 @@ impl Round {
         }
     }
 
-    /// Whether it has spans that can be repaired, and neither users nor its settings hold it back.
+    /// Whether it has blocks of a lost disk to rebuild, and neither users nor its settings hold it back.
     fn works_flat_out(&self) -> bool {
         let settings = &self.context.settings;
         let is_limited = settings.repair_rate > 0 || settings.disk_share < 100;
         let next = self.queue.lock().first();
         let has_work = next.is_some_and(|next| !next.lost && !next.no_room && !next.only_to_move);
-        has_work && !is_limited && !self.yielding.are_users_busy()
+        has_work && self.context.is_repairing() && !is_limited && !self.yielding.are_users_busy()
     }
 
     fn standings(&self) -> Standings {

@@ -193,14 +193,17 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
 fn forecast_repairs(tasks: &mut [pb::JanitorTask]) {
     let bytes_left = |task: &pb::JanitorTask| task.bytes_total.saturating_sub(task.bytes_done);
     let is_moving = |task: &&mut pb::JanitorTask| {
-        task.kind() == JanitorTaskRepair && task.bytes_per_second > 0 && bytes_left(task) > 0
+        let is_in_trouble = !task.state.is_empty() || task.spans_lost > 0;
+        task.kind() == JanitorTaskRepair
+            && bytes_left(task) > 0
+            && (task.bytes_per_second > 0 || !is_in_trouble)
     };
     let mut moving = Vec::from_iter(tasks.iter_mut().filter(is_moving));
     let rate = moving.iter().map(|task| task.bytes_per_second).fold(0, u64::saturating_add);
     let mut bytes = 0;
     for alike in moving.chunk_by_mut(|one, other| one.least_redundancy == other.least_redundancy) {
         bytes = alike.iter().map(|task| bytes_left(task)).fold(bytes, u64::saturating_add);
-        for task in alike {
+        for task in alike.iter_mut().filter(|task| task.bytes_per_second > 0) {
             task.seconds_left = bytes.div_ceil(rate);
         }
     }

@@ -92,10 +92,12 @@ fn disks_that_are_equally_urgent_end_together() {
         bytes_per_second,
         ..repair(0, 9, least_redundancy)
     };
-    let tasks = vec![disk(1, 1, 300, 1), disk(2, 1, 100, 7), disk(3, 2, 600, 2), disk(4, 2, 9000, 0)];
+    let without_room = pb::JanitorTask { state: "no room".into(), ..disk(5, 2, 9000, 0) };
+    let tasks =
+        vec![disk(1, 1, 300, 1), disk(2, 1, 100, 7), disk(3, 2, 500, 2), disk(4, 2, 100, 0), without_room];
     let tasks = heard([janitor("a", tasks.clone()), janitor("b", tasks)]).info(NOW).unwrap().tasks;
     let left = tasks.iter().map(|task| crate::repairs::left(task).map(|left| left.as_secs()));
-    assert_eq!(Vec::from_iter(left), [Some(40), Some(40), Some(100), None]);
+    assert_eq!(Vec::from_iter(left), [Some(40), Some(40), Some(100), None, None]);
 }
 
 #[test]
