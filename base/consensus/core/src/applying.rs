@@ -19,9 +19,6 @@ pub(crate) const ROWS_PER_CHANGE: usize = 256;
 pub(crate) const BACKLOG_BYTES: u64 = 128 << 10;
 /// After a turn has applied this many times the bytes of a short run, all further runs are jobs.
 const SHORT_RUNS_PER_TURN: u64 = 4;
-/// With this many entries to apply at once, all runs are jobs. Even a short command takes tens of microseconds, and so many wait only
-/// while the thread of the replicas is the limit.
-const CROWDED_ENTRIES: usize = 32;
 /// A store *lags* while the groups that it follows have more committed entries than this to apply (CO-19).
 const LAG_ENTRIES: u64 = 1024;
 /// Bulk writes that wait for followers pass in `OPEN_TICKS` of every `HOLD_TICKS`. An idle host wakes at least once in the former.
@@ -34,8 +31,6 @@ pub(crate) struct Jobs<M: Machine, T> {
     short_bytes: Option<u64>,
     /// Bytes that this turn has applied.
     turn_bytes: u64,
-    /// Whether [`CROWDED_ENTRIES`] are being applied.
-    is_crowded: bool,
     last_number: u64,
     new: Vec<Job<M, T>>,
     finished: Vec<FinishedJob<M::Effect>>,
@@ -48,7 +43,6 @@ impl<M: Machine, T> Default for Jobs<M, T> {
         Jobs {
             short_bytes: None,
             turn_bytes: 0,
-            is_crowded: false,
             last_number: 0,
             new: Vec::new(),
             finished: Vec::new(),
@@ -72,13 +66,12 @@ impl<M: Machine, T> Jobs<M, T> {
 
     fn is_long(&self, bytes: u64) -> bool {
         let is_long = |short: u64| bytes > short || self.turn_bytes > short * SHORT_RUNS_PER_TURN;
-        self.short_bytes.is_some_and(|short| self.is_crowded || is_long(short))
+        self.short_bytes.is_some_and(is_long)
     }
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// From now on, runs of more than `short_bytes` become jobs, as do all runs of a crowded turn. The host must
-    /// [take](Replicas::take_jobs) them after each half of a turn.
+    /// From now on, runs of more than `short_bytes` become jobs. The host must [take](Replicas::take_jobs) them after each half of a turn.
     pub fn use_jobs(&mut self, short_bytes: u64) {
         self.jobs.short_bytes = Some(short_bytes);
     }
@@ -171,7 +164,6 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             self.take_result(job, &mut answers).map_err(|error| GroupError { group, error })?;
             self.note_applied(group);
         }
-        self.jobs.is_crowded = committed.values().map(Vec::len).sum::<usize>() >= CROWDED_ENTRIES;
         let mut changed = Vec::new();
         for (id, entries) in committed {
             let members = |all: &Self| all.replicas.get(&id).map(|replica| replica.membership().index);

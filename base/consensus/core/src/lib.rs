@@ -45,8 +45,8 @@
 //!   They are bounded, go first when the disk is tight, and cause no snapshot.
 //! - **CO-16** A read of a log has only applied entries, which continue the reader's cursor. If it reaches their end, it has all that was
 //!   committed before it came in.
-//! - **CO-17** A turn applies a bounded number of bytes and of entries. All other runs are jobs, which see the state that their entries follow.
-//!   A job's result counts only if the replica still has that state.
+//! - **CO-17** A turn applies a bounded number of bytes. Longer runs are jobs, which see the state that their entries follow. A job's result
+//!   counts only if the replica still has that state.
 //! - **CO-18** A group serves as soon as its own rows are checked. Until then its replica does not vote, and does not count as missing.
 //! - **CO-19** No group is handed over to a store that lags in applying. While all other voters of a group lag, its bulk writes trickle.
 //!

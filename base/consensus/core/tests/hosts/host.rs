@@ -441,23 +441,6 @@ fn other_groups_go_on_while_a_job_applies_a_long_run() {
 }
 
 #[test]
-fn a_turn_with_many_short_commands_leaves_them_to_jobs() {
-    let mut host = new();
-    host.use_jobs(1 << 20);
-    for (each, jobs) in [(2, 0), (10, GROUPS)] {
-        for group in 0..GROUPS {
-            (0..each).for_each(|n| _ = propose(&mut host, group, format!("k{n}={each}"), each + n));
-        }
-        let answered = turn(&mut host).answers.len();
-        let taken = host.take_jobs();
-        assert_eq!(taken.len(), usize::from(jobs));
-        taken.into_iter().for_each(|job| host.finish_job(job.run()));
-        assert_eq!(answered + settle_with_jobs(&mut host).len(), each as usize * usize::from(GROUPS));
-    }
-    assert_eq!(host.status(GroupId(0)).unwrap().state_hash, hash_of(&host, 0));
-}
-
-#[test]
 fn a_log_that_is_mostly_unapplied_causes_no_snapshot() {
     let mut host = new();
     host.use_jobs(100);
