@@ -112,13 +112,15 @@ impl FileReader {
         self.has_ended = end.is_some();
         // The last bytes may be the beginning of the delimiter.
         let known = end.unwrap_or(self.unread.len().saturating_sub(self.delimiter.len() - 1));
-        Ok(self.unread.split_to(known).freeze())
+        let contents = self.unread.split_to(known).freeze();
+        check_room(self.unread.len()).map(|()| contents)
     }
 
     /// Checks that the body has ended with the end of the form. Fields after the file are ignored, as in S3.
     pub fn end(&self) -> Result<()> {
-        for start in memmem::find_iter(&self.unread, &self.delimiter) {
-            let rest = &self.unread[start + self.delimiter.len()..];
+        let mut rest = &self.unread[..];
+        while let Some(start) = memmem::find(rest, &self.delimiter) {
+            rest = &rest[start + self.delimiter.len()..];
             if rest.starts_with(b"--") {
                 return Ok(());
             }
@@ -126,6 +128,8 @@ impl FileReader {
             if Disposition::of(&rest[..header_bytes])?.name == FILE {
                 refuse!(IncorrectNumberOfFilesInPostRequest, "a form has only one file");
             }
+            // Headers are read only once. Otherwise thousands of delimiters before one blank line would cost seconds.
+            rest = &rest[header_bytes..];
         }
         refuse!(MalformedPOSTRequest, "the form does not end with its boundary")
     }
@@ -239,7 +243,17 @@ mod tests {
             (format!("{KEY}{long}"), "MaxPostPreDataLengthExceededError"),
             (format!("{KEY}{BEGIN_FILE}a\r\n{SUBMIT}{long}"), "MaxPostPreDataLengthExceededError"),
         ] {
-            assert_eq!(read(body.as_bytes(), 1000).unwrap_err().code, code, "{body:.300}");
+            for step in [1000, usize::MAX] {
+                assert_eq!(read(body.as_bytes(), step).unwrap_err().code, code, "{step}: {body:.300}");
+            }
         }
+    }
+
+    #[test]
+    fn no_part_begins_within_the_headers_of_another() {
+        let body = format!(
+            "{KEY}{BEGIN_FILE}a\r\n--b\r\nContent-Disposition: form-data; name=a\r\n{BEGIN_FILE}\r\n--b--"
+        );
+        assert_eq!(read(body.as_bytes(), 7).unwrap().1, b"a");
     }
 }
