@@ -55,7 +55,10 @@ impl Rows {
     }
 
     pub(super) fn from_page(page: &[u8]) -> Option<Rows> {
-        Rows::parse(lz4_flex::block::decompress_size_prepended(page).ok()?)
+        let length = u32::from_le_bytes(*page.first_chunk()?);
+        let bytes = lz4_flex::block::decompress_size_prepended(page).ok()?;
+        // LZ4 takes the length only as a limit.
+        Rows::parse(bytes).filter(|rows| rows.bytes.len() == length as usize)
     }
 
     pub(super) fn to_page(&self) -> Vec<u8> {
@@ -196,5 +199,13 @@ mod tests {
         assert_eq!(rows.to_page(), b"\x0b\0\0\0\xb0\x01\0\0\0\x02\0\0\0kvv");
         assert_eq!(Rows::from_page(&rows.to_page()).unwrap().bytes(), rows.bytes());
         assert!((1..11).all(|length| Rows::parse(rows.bytes()[..length].to_vec()).is_none()));
+    }
+
+    #[test]
+    fn a_page_has_the_length_that_it_states() {
+        for length in [0, 10, 12, 22, u32::MAX] {
+            let page = [&length.to_le_bytes()[..], b"\xb0\x01\0\0\0\x02\0\0\0kvv"].concat();
+            assert!(Rows::from_page(&page).is_none(), "{length}");
+        }
     }
 }
