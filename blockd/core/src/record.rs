@@ -219,7 +219,7 @@ impl Extent {
     }
 
     pub fn sums_at(self) -> u32 {
-        self.offset + RECORD_HEADER_BYTES as u32
+        self.offset.saturating_add(RECORD_HEADER_BYTES as u32)
     }
 
     /// The bytes that it takes in the segment.
@@ -434,6 +434,14 @@ mod tests {
         assert_eq!(Extent::new(64, 65_536).hole(), Some((4096, 4096 + 65_536)));
         assert_eq!(Extent::new(64, 1024).hole(), None);
         assert_eq!(Extent::new(4096 - 64, 8192).hole(), Some((4096, 12_288)));
+    }
+
+    /// A journal may name any place.
+    #[test]
+    fn a_place_beyond_every_segment_has_no_hole() {
+        for offset in [u32::MAX - 64, u32::MAX - 63, u32::MAX] {
+            assert_eq!(Extent::new(offset, 65_536).hole(), None, "{offset}");
+        }
     }
 
     #[test]
