@@ -110,21 +110,30 @@ pub async fn newest(place: &impl Place) -> Result<Option<pb::BackupManifest>, Ba
 /// # Errors
 /// The first damage, or if the place does not answer.
 pub async fn scrub(place: &impl Place, manifest: &pb::BackupManifest) -> Result<(), BackupError> {
-    let mut names: Vec<Name> = files::runs(manifest).flat_map(Name::of_run).collect();
-    names.push(Name::Manifest(manifest.number));
-    for name in names {
-        let text = name.to_string();
-        let checked = match place.get(&text).await {
-            Ok(bytes) => files::open(name, &bytes),
-            Err(PlaceError::Missing) => continue,
-            Err(error) => Err(BackupError::of_file(&text, error)),
-        };
-        if matches!(checked, Err(BackupError::Damaged(_))) {
-            delete(place, vec![name]).await?;
+    let runs: Vec<pb::BackupRun> = files::runs(manifest).copied().collect();
+    for run in runs {
+        // A run is useless without one of its files. So the files that exist bound the work, whatever number the manifest states.
+        for index in 0..run.files {
+            if !scrub_file(place, Name::of_part(&run, index)).await? {
+                break;
+            }
         }
-        checked?;
     }
-    Ok(())
+    scrub_file(place, Name::Manifest(manifest.number)).await.map(drop)
+}
+
+/// Returns whether the file exists.
+async fn scrub_file(place: &impl Place, name: Name) -> Result<bool, BackupError> {
+    let text = name.to_string();
+    let checked = match place.get(&text).await {
+        Ok(bytes) => files::open(name, &bytes),
+        Err(PlaceError::Missing) => return Ok(false),
+        Err(error) => Err(BackupError::of_file(&text, error)),
+    };
+    if matches!(checked, Err(BackupError::Damaged(_))) {
+        delete(place, vec![name]).await?;
+    }
+    checked.map(|_| true)
 }
 
 /// Removes the backups of a place that is no longer used.
