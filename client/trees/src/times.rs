@@ -3,6 +3,7 @@
 //! A text is parsed without a cluster, so that nonsense is refused early. `10min` and `yesterday` become instants later,
 //! since the time of the cluster is needed for that ([`Typed::past`]).
 
+mod durations;
 mod zone;
 
 use std::time::{Duration, SystemTime};
@@ -16,6 +17,7 @@ use jiff::civil::{self, Date, DateTime, Weekday};
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
 
+pub use self::durations::{duration_text, parse_duration};
 use self::zone::Zone;
 
 /// What the options that take a time accept, for their help.
@@ -230,26 +232,6 @@ fn of_day(text: &str) -> Option<Form> {
 /// Now, by this machine's clock.
 pub fn now() -> Time {
     Time(u64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(0))
-}
-
-/// Parses numbers with units, as in `2h 30min` or `6mo`. `m` is minutes.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let words = text.as_bytes().chunk_by(|one, next| one.is_ascii_alphabetic() == next.is_ascii_alphabetic());
-    let known = words.flat_map(|word| if matches!(word, b"mo" | b"mos") { b"months" } else { word });
-    let text = Vec::from_iter(known.copied());
-    humantime::parse_duration(&String::from_utf8_lossy(&text)).map_err(|error| error.to_string())
-}
-
-/// A duration as [`parse_duration`] reads it back, in one unit if there is one: `30d`, `6mo`, `1y`.
-pub fn duration_text(time: Duration) -> String {
-    const UNITS: [(u64, &str); 6] =
-        [(31_557_600, "y"), (2_630_016, "mo"), (86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];
-    let seconds = time.as_secs();
-    let unit = UNITS.iter().find(|(unit, _)| seconds > 0 && seconds.is_multiple_of(*unit));
-    match unit.filter(|_| time.subsec_nanos() == 0) {
-        Some((unit, name)) => format!("{}{name}", seconds / unit),
-        None => humantime::format_duration(time).to_string().replace(' ', ""),
-    }
 }
 
 /// A time at which something is destroyed, so that nobody can misread it: `14:02 today (6 minutes ago)`.
