@@ -304,8 +304,11 @@ pub(crate) fn text(policies: &Policies, kind: PolicyKind) -> String {
             policy.rules.iter().map(rule).collect::<Vec<_>>().join(",")
         }),
         PolicyKind::PolicyBlock => policies.block.as_ref().map(|policy| {
+            // Only one rule can be typed without its size.
+            let has_one_for_all =
+                policy.rules.iter().filter(|rule| rule.max_size >= BLOCK_BYTES_MAX).count() == 1;
             let rule = |rule: &BlockRule| match rule.max_size {
-                BLOCK_BYTES_MAX.. => class_name(rule.storage_class),
+                BLOCK_BYTES_MAX.. if has_one_for_all => class_name(rule.storage_class),
                 size => format!("{}:{}", size_text(size), class_name(rule.storage_class)),
             };
             policy.rules.iter().map(rule).collect::<Vec<_>>().join(",")
@@ -351,6 +354,7 @@ mod tests {
             "block=1M:FLASH,HDD",
             "block=5K:CLASS7,CLASS254",
             "block=CLOUD",
+            "block=200M:FLASH,1G:HDD",
             "stripe=256K",
         ] {
             let Parsed::Stored { kind, value } = parse(typed).unwrap() else { panic!("{typed}") };
