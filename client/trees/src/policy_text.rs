@@ -3,13 +3,15 @@
 //! Sizes are powers of 1024 (`4K`, `64M`); rules are for spans (or blocks) of up to that size, in rising order. How
 //! long the past is kept is said in several words, `keep=30d versions=100 daily=7`, or as in version 0.1.0,
 //! `snapshot=30d,100v`.
+//!
+//! `tests/fuzz` compiles this file without the client, so it imports only `eggs_proto`, `sizes` and the durations.
 
 use std::time::Duration;
 
-use eggs_client::{Policies, PolicyKind};
 use eggs_proto::limits::{BLOCK_BYTES_MAX, CLASS_CLOUD};
 use eggs_proto::pb::{
-    BlockPolicy, BlockRule, Kept, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy, Tiers, VersioningChange,
+    BlockPolicy, BlockRule, Kept, Policies, PolicyKind, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy,
+    Tiers, VersioningChange,
 };
 use eggs_proto::policy::{self, class_name, layout_name};
 use eggs_proto::retention::{self, ALL_TIME, ALL_VERSIONS, Lifetime, Word};
