@@ -24,7 +24,7 @@ const RANKS: &[&[&str]] = &[
     ],
     &["eggs-report-core"],
     // These come before every shell, so they can run only cores.
-    &["eggs-simulation", "eggs-crossdir-model", "eggs-report-fixture"],
+    &["eggs-simulation", "eggs-crossdir-model", "eggs-fuzz", "eggs-report-fixture"],
     &["eggs-wire", "eggs-cloud", "eggs-mount-point"],
     &["eggs-client", "eggs-daemon", "eggs-chaos"],
     &["eggs-consensus", "eggs-trees"],
@@ -44,7 +44,7 @@ const ONLY_FOR: &[(&str, &[&str])] = &[
     // A service knows another only by its messages.
     ("eggs-shard-core", &["eggs-shard", "eggs-simulation"]),
     ("eggs-crossdir-core", &["eggs-crossdir", "eggs-simulation"]),
-    ("eggs-blockd-core", &["eggs-blockd", "eggs-simulation", "eggs-tests"]),
+    ("eggs-blockd-core", &["eggs-blockd", "eggs-fuzz", "eggs-simulation", "eggs-tests"]),
     // The mount of a cluster never injects faults.
     ("eggs-chaos-core", &["eggs-chaos"]),
     ("eggs-chaos", &["eggsctl"]),
@@ -53,6 +53,7 @@ const ONLY_FOR: &[(&str, &[&str])] = &[
     // Planted bugs and made-up clusters stay outside the product.
     ("eggs-simulation", &[]),
     ("eggs-crossdir-model", &[]),
+    ("eggs-fuzz", &[]),
     ("eggs-report-fixture", &[]),
 ];
 

@@ -1,0 +1,141 @@
+//! The files of a backup: manifests, and runs of records. The targets put a valid header and hash round their inputs.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use eggs_backup_core::files::{self, Name};
+use eggs_backup_core::run::RunReader;
+use eggs_backup_core::{BackupError, Listing, Place, PlaceError, lines, place};
+use eggs_proto::{Message as _, pb};
+
+use crate::{Target, at_once};
+
+/// The input is the body of a manifest. It is also read as a whole file, and as a name.
+pub const MANIFEST: Target = Target { name: "backup-manifest", check: check_manifest, seeds: manifests };
+/// The input is a byte for the size of the files, and the bytes of a run.
+pub const RUN: Target = Target { name: "backup-run", check: check_run, seeds: runs };
+
+const NUMBER: u64 = 7;
+const ID: u64 = 0xabc;
+/// An input names fewer runs, and a folder has fewer files. More requests come from a count that was believed.
+const READS_MAX: usize = 16 << 10;
+
+#[derive(Default)]
+struct Folder {
+    files: BTreeMap<String, Bytes>,
+    reads: Cell<usize>,
+}
+
+impl Folder {
+    fn add(&mut self, name: Name, body: &[u8]) {
+        let name = name.to_string();
+        let sealed = [b"EGGSBKUP\x01\0\0\0", body].concat();
+        let hash = blake3::hash(&[name.as_bytes(), &[0], &sealed].concat());
+        self.files.insert(name, [&sealed[..], hash.as_bytes()].concat().into());
+    }
+}
+
+impl Place for Folder {
+    async fn put(&self, name: &str, _: Bytes) -> Result<(), PlaceError> {
+        panic!("a reader writes {name}")
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, PlaceError> {
+        assert!(self.reads.replace(self.reads.get() + 1) < READS_MAX, "the requests do not end");
+        self.files.get(name).cloned().ok_or(PlaceError::Missing)
+    }
+
+    async fn list(&self) -> Result<Vec<String>, PlaceError> {
+        Ok(self.files.keys().cloned().collect())
+    }
+
+    async fn delete(&self, names: &[String]) -> Result<(), PlaceError> {
+        panic!("a reader deletes {names:?}, which are whole")
+    }
+}
+
+fn check_manifest(input: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(input);
+    assert!(Name::parse(&text).is_none_or(|name| name.to_string() == text));
+    let mut folder = Folder::default();
+    folder.files.insert(Name::Manifest(NUMBER).to_string(), Bytes::copy_from_slice(input));
+    assert!(matches!(at_once(place::read_manifest(&folder, NUMBER)), Err(BackupError::Damaged(_))));
+
+    let part = Name::Part { number: NUMBER, id: ID, index: 0 };
+    folder.add(Name::Manifest(NUMBER), input);
+    folder.add(part, b"");
+    let Ok(manifest) = at_once(place::read_manifest(&folder, NUMBER)) else { return false };
+    assert_eq!(pb::BackupManifest::decode_slice(&manifest.encode_to_vec()).unwrap(), manifest);
+    assert_eq!(at_once(place::newest(&folder)).unwrap().is_some(), manifest.cut != 0);
+
+    let is_whole = |run: &pb::BackupRun| run.files == 0 || run.files == 1 && Name::of_part(run, 0) == part;
+    let lacking = at_once(Listing::read(&folder)).unwrap().lacks(&manifest);
+    assert_eq!(lacking.is_none(), files::runs(&manifest).all(is_whole));
+    assert!(lacking.is_none_or(|name| Name::parse(&name.to_string()) == Some(name)));
+    at_once(place::scrub(&folder, &manifest)).unwrap();
+    assert!(files::runs(&manifest).all(|run| run.bytes <= files::bytes(&manifest)));
+    assert!(!lines::competes(&manifest, &manifest));
+    true
+}
+
+fn manifests() -> Vec<Vec<u8>> {
+    let run = pb::BackupRun { number: NUMBER, id: ID, files: 1, bytes: 44 };
+    let hash = Bytes::from_static(&[1; 16]);
+    let group = pb::BackupGroup { group: 1, base: Some(run), index: 9, clock: 5, hash, ..Default::default() };
+    let manifest = pb::BackupManifest {
+        cluster_id: Bytes::from_static(&[2; 16]),
+        addresses: vec!["a.test:5000".to_owned()],
+        number: NUMBER,
+        cut: 6,
+        groups: vec![group],
+        log: vec![run, pb::BackupRun { files: 2, ..run }],
+        registry: Some(run),
+        rival_cut: 4,
+        ..Default::default()
+    };
+    // A scrub once listed the names of all these files in memory.
+    let endless =
+        pb::BackupManifest { log: vec![pb::BackupRun { files: u32::MAX, ..run }], ..manifest.clone() };
+    vec![manifest.encode_to_vec(), endless.encode_to_vec()]
+}
+
+fn check_run(input: &[u8]) -> bool {
+    let Some((&file_bytes, bytes)) = input.split_first() else { return false };
+    let (records, is_whole) = read_run(bytes, usize::MAX);
+    // Each file costs two hashes, so a long run gets longer ones.
+    let file_bytes = 1 + usize::from(file_bytes) + bytes.len() / 32;
+    assert_eq!(read_run(bytes, file_bytes), (records.clone(), is_whole));
+    assert_eq!(read_run(&encode(&records), usize::MAX), (records, true));
+    is_whole
+}
+
+/// The records before the first damage, and whether there is none.
+fn read_run(bytes: &[u8], file_bytes: usize) -> (Vec<pb::BackupRecord>, bool) {
+    let mut folder = Folder::default();
+    let mut run = pb::BackupRun { number: NUMBER, id: ID, ..Default::default() };
+    for body in bytes.chunks(file_bytes) {
+        folder.add(Name::of_part(&run, run.files), body);
+        run.files += 1;
+    }
+    let (mut reader, mut records) = (RunReader::new(&run), Vec::new());
+    loop {
+        match at_once(reader.next(&folder)) {
+            Ok(Some(record)) => records.push(record),
+            end => return (records, end.is_ok()),
+        }
+    }
+}
+
+fn encode(records: &[pb::BackupRecord]) -> Vec<u8> {
+    let with_length = |record: Vec<u8>| [&(record.len() as u32).to_le_bytes()[..], &record].concat();
+    records.iter().map(pb::BackupRecord::encode_to_vec).flat_map(with_length).collect()
+}
+
+fn runs() -> Vec<Vec<u8>> {
+    let row = pb::StoredRow { key: Bytes::from_static(b"key"), value: Bytes::from_static(b"value") };
+    let entries = vec![Bytes::new(), Bytes::from_static(b"entry")];
+    let base = pb::BackupRecord { group: 1, rows: vec![row], ..Default::default() };
+    let log = pb::BackupRecord { group: 1, generation: 2, after: 3, entries, ..Default::default() };
+    vec![[vec![6], encode(&[base, log])].concat()]
+}

@@ -1,0 +1,50 @@
+//! The packed rows of a group's state. Their CRC is checked before they are parsed, so the target begins behind it.
+
+use std::collections::BTreeMap;
+
+use crate::Target;
+use crate::leaf::{Layout, Leaf, Rows};
+
+/// The input is read as a page, and as rows that are not compressed.
+pub const PAGE: Target = Target { name: "page", check, seeds };
+
+fn check(input: &[u8]) -> bool {
+    let of_page = Rows::from_page(input).inspect(|rows| {
+        assert_eq!((rows.bytes().len() as u32).to_le_bytes(), input[..4], "the page states another length");
+    });
+    let found = Vec::from_iter(of_page.into_iter().chain(Rows::parse(input.to_vec())));
+    let is_valid = !found.is_empty();
+    found.into_iter().for_each(check_rows);
+    is_valid
+}
+
+fn check_rows(rows: Rows) {
+    let mut again = Rows::default();
+    rows.iter().for_each(|(key, value)| again.push(key, value));
+    assert_eq!(again.bytes(), rows.bytes());
+    assert_eq!(again.count(), rows.count());
+    assert_eq!(Rows::from_page(&rows.to_page()).unwrap().bytes(), rows.bytes());
+
+    // A leaf is in order. It must behave like a map, also for keys that it lacks: the values serve as those.
+    let mut model = BTreeMap::from_iter(rows.iter());
+    let mut leaf = Leaf { layout: Layout::default(), rows: Rows::default() };
+    model.iter().for_each(|(key, value)| leaf.rows.push(key, value));
+    for (key, other) in rows.iter().take(4) {
+        for wanted in [key, other] {
+            assert_eq!(leaf.get(wanted).as_deref(), model.get(wanted).copied());
+        }
+        leaf = leaf.with_loose(key, None).with_loose(other, Some(key));
+        model.remove(key);
+        model.insert(other, key);
+        assert!(leaf.rows.iter().eq(model.clone()));
+    }
+}
+
+fn seeds() -> Vec<Vec<u8>> {
+    let mut rows = Rows::default();
+    rows.push(b"", b"empty key");
+    rows.push(b"a", b"");
+    rows.push(b"ab", &[7; 300]);
+    rows.push(b"b", b"ab");
+    vec![rows.to_page(), rows.bytes().to_vec()]
+}

@@ -1,0 +1,24 @@
+//! Runs every target on its seeds and on damaged copies of them, so that the targets keep working between two soaks.
+
+use eggs_fuzz::TARGETS;
+
+/// The first bytes of a seed that are damaged, one at a time.
+const DAMAGED_BYTES_MAX: usize = 100;
+
+#[test]
+fn every_target_accepts_its_seeds_and_survives_their_damage() {
+    for target in TARGETS {
+        let seeds = (target.seeds)();
+        assert!(!seeds.is_empty(), "{}", target.name);
+        for (number, seed) in seeds.iter().enumerate() {
+            println!("seed {number} of {}", target.name);
+            assert!((target.check)(seed), "the seed is not valid");
+            for at in 0..seed.len().min(DAMAGED_BYTES_MAX) {
+                (target.check)(&seed[..at]);
+                let mut damaged = seed.clone();
+                damaged[at] ^= 1 << (at % 8);
+                (target.check)(&damaged);
+            }
+        }
+    }
+}
