@@ -1,7 +1,7 @@
-//! What developers run daily: `cargo xtask ci | test | soak | sim | dev | dist | bench | docs | api | proto | old | lab`.
+//! What developers run daily: `cargo xtask ci | test | soak | sim | fuzz | dev | dist | bench | docs | api | proto | old | lab`.
 //!
 //! Reading order: this file (what can be typed), `steps` (running cargo with names and timings), then `test`, `ci` and what it
-//! checks by itself (`layers`, `features`, `docs`, `api`, `package`), `soak`, `dev`, `proto`, `old`, `lab`, and `programs`: those behind `sim`
+//! checks by itself (`layers`, `features`, `docs`, `api`, `package`), `soak`, `fuzz`, `dev`, `proto`, `old`, `lab`, and `programs`: those behind `sim`
 //! (tests/simulation/) and `bench` (tests/bench/).
 
 mod api;
@@ -10,6 +10,7 @@ mod dev;
 mod dist;
 mod docs;
 mod features;
+mod fuzz;
 mod lab;
 mod layers;
 mod modules;
@@ -38,10 +39,12 @@ enum Command {
     Ci(ci::Ci),
     /// Build the programs and run all tests that this machine can run (without cargo-nextest, the quick ones)
     Test(test::Test),
-    /// The long runs: more seeds, tests at their full sizes, long tests, upgrades from each release
+    /// The long runs: more seeds, fuzzing, tests at their full sizes, long tests, upgrades from each release
     Soak(soak::Soak),
     /// Run the simulation: --seed N replays, --seeds A..B looks for trouble, --bug NAME plants some
     Sim(programs::Sim),
+    /// Feed generated input to our own parsers, guided by coverage (needs a C++ compiler)
+    Fuzz(fuzz::Fuzz),
     /// Build eggsctl and run a cluster in a directory that is thrown away
     Dev(dev::Dev),
     /// Make what people download: a tarball, the Debian package, the image and the chart, with checksums
@@ -66,6 +69,7 @@ fn main() -> ExitCode {
         Command::Test(command) => command.run(),
         Command::Soak(command) => command.run(),
         Command::Sim(command) => command.run(),
+        Command::Fuzz(command) => command.run(),
         Command::Dev(command) => command.run(),
         Command::Dist(rest) => dist::make(&rest),
         Command::Docs(command) => command.run(),

@@ -5,6 +5,7 @@ use std::process::Command;
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 
+use crate::fuzz::Fuzz;
 use crate::old::{self, Release};
 use crate::steps::{Steps, run};
 use crate::test::{LongTests, Profile, Suite, UPGRADES, needs};
@@ -57,6 +58,7 @@ pub struct Soak {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Stage {
     Seeds,
+    Fuzz,
     Sizes,
     Tests,
     Upgrades,
@@ -69,6 +71,7 @@ impl Soak {
         for stage in Stage::value_variants().iter().filter(|stage| !self.skip.contains(stage)) {
             match stage {
                 Stage::Seeds => steps.step("seeds", || self.seeds()),
+                Stage::Fuzz => steps.step("fuzz", || Fuzz::all().run()),
                 Stage::Sizes => {
                     for &(name, variable) in SIZES {
                         steps.step(name, || full_size(&suite, name, variable));
