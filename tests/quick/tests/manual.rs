@@ -37,8 +37,13 @@ fn history() {
 }
 
 #[test]
-fn policies_and_quotas() {
-    Reader::default().follow("docs/use/policies-and-quotas.md");
+fn policies() {
+    Reader::default().follow("docs/use/policies.md");
+}
+
+#[test]
+fn quotas() {
+    Reader::default().follow("docs/use/quotas.md");
 }
 
 #[test]
@@ -144,7 +149,9 @@ fn leads_somewhere(page: &Path, link: &str) -> bool {
 #[test]
 fn every_link_leads_somewhere() {
     let mut pages = pages_in("docs");
-    pages.extend(["README.md", "CHANGELOG.md"].map(|name| checkout().join(name)));
+    pages.extend(
+        ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| checkout().join(name)),
+    );
     let mut broken = Vec::new();
     for page in pages {
         let text = prose(&page).join("\n");
