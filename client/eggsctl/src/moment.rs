@@ -62,7 +62,7 @@ pub fn typed_of_file(text: &str) -> Result<SystemTime, String> {
 /// For clap: how long something lasts, or the date at which it ends.
 pub fn typed_lifetime(text: &str) -> Result<Duration, String> {
     typed_age(text).or_else(|why| {
-        let end = date(text).ok_or(why)?.of_file()?;
+        let end = date(text).ok_or_else(|| with_dates(text, why))?.of_file()?;
         end.duration_since(SystemTime::now()).map_err(|_| format!("'{text}' is not in the future"))
     })
 }
@@ -72,8 +72,16 @@ pub fn typed_ago(text: &str) -> Result<Moment, String> {
     match typed_age(text) {
         Ok(age) => Moment::parse(&times::duration_text(age)),
         Err(_) if date(text).is_some() => Moment::parse(text),
-        Err(why) => Err(why),
+        Err(why) => Err(with_dates(text, why)),
     }
+}
+
+/// Replaces the refusal of what is no duration by one that also offers a date.
+fn with_dates(text: &str, why: String) -> String {
+    if text.parse::<f64>().is_ok() || times::parse_duration(text).is_ok() {
+        return why;
+    }
+    format!("'{text}' is neither a duration nor a date (try 12h, 30d or 2027-06-30)")
 }
 
 /// `None` also for a number or duration that [`typed_age`] has refused, such as 0.
@@ -111,4 +119,20 @@ pub fn is_a_time(name: &str) -> String {
         quoted(name),
         quoted(Moment::of_snapshot(name))
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lifetime_is_a_duration_or_a_date() {
+        assert_eq!(typed_lifetime("2h"), Ok(Duration::from_secs(7200)));
+        assert!(typed_lifetime("2200-06-30").unwrap() > AHEAD_MAX);
+        for (text, words) in
+            [("2001-06-30", "not in the future"), ("0s", "zero"), ("30.6.2027", "2027-06-30")]
+        {
+            assert!(typed_lifetime(text).unwrap_err().contains(words), "{text}");
+        }
+    }
 }

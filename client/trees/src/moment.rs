@@ -1,6 +1,7 @@
 //! A moment as people name it: by a time, or by a snapshot.
 //!
-//! A text that is a time stays a time, whatever snapshots there are. So a new snapshot never changes what a script means.
+//! A text that is a time stays a time, whatever snapshots there are. So a new snapshot never changes what a script means. The
+//! exception is a time of the day alone, as in `15:00`: up to 0.4.0 that could only be a name, so a snapshot of that name comes first.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -34,7 +35,8 @@ impl Moment {
 
     /// What to type for the snapshot with a name.
     pub fn of_snapshot(name: &str) -> String {
-        let is_plain = Typed::parse(name).is_err() && !name.starts_with(SNAPSHOT) && !name.starts_with('-');
+        let is_time = Typed::parse(name).is_ok_and(|time| !time.is_clock());
+        let is_plain = !is_time && !name.starts_with(SNAPSHOT) && !name.starts_with('-');
         if is_plain { name.to_owned() } else { format!("{SNAPSHOT}{name}") }
     }
 
@@ -75,6 +77,11 @@ impl Moment {
             Ok(time) => time,
             Err(why) => return self.snapshot(client, paths, why).await.map(of_instant),
         };
+        if time.is_clock()
+            && let Some(instant) = instant_of(client, &self.text, paths).await?
+        {
+            return Ok(of_instant(instant));
+        }
         // The answer of a shard brings the cluster's time up to date, so that changes of a moment ago are before it.
         client.resolve("/").await.about("/")?;
         of_time(time, client).map_err(Error::invalid)
@@ -83,16 +90,21 @@ impl Moment {
     /// The instant of the snapshot that the text names. `why` says why the text is not a time.
     async fn snapshot(&self, client: &Client, paths: &[ClusterPath], why: &str) -> Result<Time> {
         let name = self.text.strip_prefix(SNAPSHOT).unwrap_or(&self.text);
-        let paths: Vec<&[u8]> = paths.iter().map(ClusterPath::as_bytes).collect();
-        match client.snapshot_for_all(name, &paths).await {
-            Ok(snapshot) => Ok(snapshot.instant),
-            Err(error) if error.is_not_found() => {
-                let none = format!("there is no snapshot {}", quoted(name));
-                let reason = if name == self.text { format!("{why}, and {none}") } else { none };
-                Err(Error::invalid(reason).with_hint(Hint::ListSnapshots))
-            }
-            Err(error) => Err(Error::of(format_args!("snapshot {}", quoted(name)), error)),
-        }
+        instant_of(client, name, paths).await?.ok_or_else(|| {
+            let none = format!("there is no snapshot {}", quoted(name));
+            let reason = if name == self.text { format!("{why}, and {none}") } else { none };
+            Error::invalid(reason).with_hint(Hint::ListSnapshots)
+        })
+    }
+}
+
+/// The instant of the snapshot of this name that has all `paths`, if there is one.
+async fn instant_of(client: &Client, name: &str, paths: &[ClusterPath]) -> Result<Option<Time>> {
+    let paths: Vec<&[u8]> = paths.iter().map(ClusterPath::as_bytes).collect();
+    match client.snapshot_for_all(name, &paths).await {
+        Ok(snapshot) => Ok(Some(snapshot.instant)),
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) => Err(Error::of(format_args!("snapshot {}", quoted(name)), error)),
     }
 }
 

@@ -21,7 +21,7 @@ pub use self::durations::{duration_text, parse_duration};
 use self::zone::Zone;
 
 /// What the options that take a time accept, for their help.
-pub const FORMS: &str = "10min or '2h 30m ago', 'yesterday 18:00', 'today 9:00', monday, 2026-12-01, '2026-12-01 18:00' (in your \
+pub const FORMS: &str = "10min or '2h 30m ago', 'yesterday 18:00', 9:00 (today), monday, 2026-12-01, '2026-12-01 18:00' (in your \
                          time zone, unless another one follows), RFC 3339, what date, stat and git print, @SECONDS or nanoseconds \
                          since 1970, or the name of a snapshot";
 /// The most common of them, for errors.
@@ -51,6 +51,8 @@ enum Form {
     /// In a time zone, as the forms below.
     Date(DateTime),
     Today(civil::Time),
+    /// A time of today, without a word for the day.
+    Clock(civil::Time),
     Yesterday(civil::Time),
     /// The most recent one.
     Last(Weekday, civil::Time),
@@ -77,6 +79,11 @@ impl Typed {
     /// Whether it means the same instant whenever and wherever it is read.
     pub fn is_exact(&self) -> bool {
         matches!(self.form, Form::Exact(_))
+    }
+
+    /// Whether it is only a time of the day, as in `15:00`.
+    pub(crate) fn is_clock(&self) -> bool {
+        matches!(self.form, Form::Clock(_))
     }
 
     /// The instant of the past that the text means, if it is `now` in the cluster.
@@ -144,7 +151,7 @@ impl Typed {
             Form::Exact(timestamp) => Ok(timestamp),
             Form::Ago(duration) => now.checked_sub(duration).map_err(out_of_range),
             Form::Date(date) => self.zone.timestamp(date, local),
-            Form::Today(time) => at(Ok(today), time),
+            Form::Today(time) | Form::Clock(time) => at(Ok(today), time),
             Form::Yesterday(time) => at(today.yesterday(), time),
             Form::Last(weekday, time) => match at(last(weekday), time) {
                 // The time is still to come today, so that of the week before is meant.
@@ -205,7 +212,13 @@ fn of_calendar(text: &str) -> Option<Form> {
     let has_zone = |pieces: Pieces<'_>| pieces.offset().is_some() || pieces.time_zone_annotation().is_some();
     let iso = text.parse().ok().filter(|_| !Pieces::parse(text).is_ok_and(has_zone));
     let printed = || PRINTED.iter().find_map(|form| DateTime::strptime(form, text).ok());
-    iso.or_else(printed).map(Form::Date).or_else(|| of_day(text))
+    let dated = iso.or_else(printed).map(Form::Date);
+    dated.or_else(|| clock(text).map(Form::Clock)).or_else(|| of_day(text))
+}
+
+/// A time of the day, with or without seconds.
+fn clock(text: &str) -> Option<civil::Time> {
+    ["%H:%M", "%H:%M:%S"].iter().find_map(|form| civil::Time::strptime(form, text.trim()).ok())
 }
 
 /// A day by its name, with a time or from its beginning.
@@ -213,8 +226,7 @@ fn of_day(text: &str) -> Option<Form> {
     const WEEKDAYS: [&str; 7] =
         ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
     let (day, time) = text.split_once(char::is_whitespace).unwrap_or((text, "0:00"));
-    let clock = |form: &str| civil::Time::strptime(form, time.trim());
-    let time = clock("%H:%M").or_else(|_| clock("%H:%M:%S")).ok()?;
+    let time = clock(time)?;
     match day.to_ascii_lowercase().as_str() {
         "today" => Some(Form::Today(time)),
         "yesterday" => Some(Form::Yesterday(time)),
@@ -249,9 +261,11 @@ fn in_words_at(time: Time, now: Time, zone: &TimeZone) -> String {
 /// Parses a duration with its unit, as in `30s` or `500ms`. A bare number is seconds.
 pub fn typed_duration(text: &str) -> Result<Duration, String> {
     let parsed = match text.parse::<f64>() {
-        Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())?,
-        Err(_) => parse_duration(text)?,
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => parse_duration(text).ok(),
     };
+    let parsed =
+        parsed.ok_or_else(|| format!("'{text}' is not a valid duration (try 30s, 10min, 12h or 30d)"))?;
     if parsed.is_zero() {
         return Err("must be more than zero".to_owned());
     }
@@ -350,6 +364,9 @@ mod tests {
             ("1h 30m ago", NOW.0 - at(1, 30)),
             ("today", today),
             ("today 9:00", today + at(9, 0)),
+            ("9:00", today + at(9, 0)),
+            ("15:00:01", today + at(15, 0) + 1_000_000_000),
+            ("15:00 +01:00", today + at(14, 0)),
             ("yesterday", today - DAY),
             ("yesterday 18:00", today - DAY + at(18, 0)),
             ("Yesterday 18:00:01", today - DAY + at(18, 0) + 1_000_000_000),
@@ -447,7 +464,7 @@ mod tests {
             "yesterday 25:00",
             "yesterday noon",
             "mo",
-            "18:00",
+            "24:01",
             "@x",
             "@-1",
             "1960-01-01",
@@ -516,7 +533,7 @@ mod tests {
         assert_eq!(typed_duration("500ms"), Ok(Duration::from_millis(500)));
         assert!(typed_duration("0").is_err());
         assert!(typed_duration("-1").is_err());
-        assert!(typed_duration("soon").is_err());
+        assert!(typed_duration("2027-06-30").unwrap_err().contains("try 30s"));
     }
 
     #[test]

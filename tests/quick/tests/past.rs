@@ -127,6 +127,11 @@ fn times_that_make_no_sense_are_refused_with_examples() {
             assert!(outcome.stderr.contains(word), "{time}: no {word} in: {}", outcome.stderr);
         }
     }
+    // In 0.4.0, a time of the day alone could only be the name of a snapshot.
+    ctl.ok("mkdir /d");
+    assert_eq!(ctl.ok("ls --at 0:00 /").text(), "");
+    let _ = ctl.run(["snapshot", "create", "0:00", "/"]).code(0);
+    assert!(ctl.ok("ls --at 0:00 /").text().starts_with('d'));
     fs::create_dir(folder.path().join("local")).unwrap();
     let local = ctl.run(["sync", "--at", "now", "local", "eggs:/d"]).code(2);
     assert!(local.stderr.contains("eggs:/path"), "{}", local.stderr);

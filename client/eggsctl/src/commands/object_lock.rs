@@ -25,7 +25,7 @@ const NO_LIVING_FILE: &str =
 /// lock, not even an admin's. This is the object lock of S3, in compliance mode. The directory needs the policy object-lock.
 #[derive(Debug, Args)]
 pub struct ObjectLock {
-    /// Lock it for this time from now: 30d, 12h
+    /// Lock it for this time from now, or until this date: 30d, 12h, 2027-06-30
     #[arg(long = "for", value_name = "TIME", value_parser = moment::typed_lock)]
     lasts: Option<Duration>,
     /// Lock it even for more than a year

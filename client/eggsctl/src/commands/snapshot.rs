@@ -46,7 +46,7 @@ enum SnapshotCommand {
 struct SnapshotCreate {
     #[command(flatten)]
     at: AtArg,
-    /// Remove the snapshot after this time: 7d, 12h
+    /// Remove the snapshot after this time, or on this date: 7d, 12h, 2027-06-30
     #[arg(long = "for", value_name = "TIME", value_parser = lifetime)]
     lasts: Option<Duration>,
     /// For the time of --for, no login can remove the snapshot or purge what it has, not even an admin's. With --at NAME, this locks the
@@ -202,7 +202,7 @@ impl SnapshotCreate {
             Some(until) => Some(format!("; it is locked until {}", when(until))),
             None => made.until.map(|until| format!("; it ends at {}", when(until))),
         };
-        if Typed::parse(&made.name).is_ok() {
+        if Typed::parse(&made.name).is_ok() && Moment::of_snapshot(&made.name) != made.name {
             warn(&moment::is_a_time(&made.name));
         }
         match self.json.json {

@@ -50,7 +50,7 @@ enum UserCommand {
         /// The name, as `eggsctl user ls` prints it
         #[arg(value_name = "NAME")]
         name: String,
-        /// The user expires this long from now, as in 90d, or `never` [default: as before]
+        /// When the user expires: 90d (from now), 2027-06-30, or `never` [default: as before]
         #[arg(long, value_name = "DURATION", value_parser = lifetime)]
         expires: Option<Lifetime>,
         #[command(flatten)]
@@ -116,7 +116,7 @@ struct Settings {
     /// Their group
     #[arg(long, value_name = "NUMBER", requires = "uid")]
     gid: Option<u32>,
-    /// The login, access keys and links of the user end this long from now, as in 90d, or `never`
+    /// When the login, access keys and links of the user end: 90d (from now), 2027-06-30, or `never`
     #[arg(long, value_name = "DURATION", value_parser = lifetime)]
     expires: Option<Lifetime>,
 }
