@@ -13,10 +13,11 @@ use eggs_proto::pb::{
     BlockPolicy, BlockRule, Kept, Policies, PolicyKind, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy,
     Tiers, VersioningChange,
 };
-use eggs_proto::policy::{self, class_name, layout_name};
+use eggs_proto::policy::{self, DEFAULT_INLINE_BYTES, DEFAULT_SPAN_BYTES, class_name, layout_name};
 use eggs_proto::retention::{self, ALL_TIME, ALL_VERSIONS, Lifetime, Word};
 use eggs_proto::tiers::NEVER;
 
+use crate::sizes;
 use crate::times::{duration_text, parse_duration};
 
 /// All kinds, with their names.
@@ -81,6 +82,17 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
     Ok(Parsed::Stored { kind, value: Box::new(value) })
 }
 
+/// Whether `text` is the value that is printed as `printed`, also in other usual words. `keep=never` is left out, since it may mean both
+/// "nothing" and "forever".
+fn means(text: &str, printed: &str) -> bool {
+    let others: &[&str] = match printed {
+        "all" => &["forever", "always", "unlimited"],
+        "never" => &["off", "none"],
+        _ => &[],
+    };
+    text.eq_ignore_ascii_case(printed) || others.iter().any(|other| text.eq_ignore_ascii_case(other))
+}
+
 fn versioning(text: &str) -> Result<VersioningChange, String> {
     match text {
         "on" => Ok(VersioningChange::On),
@@ -96,7 +108,7 @@ pub(crate) fn lifetime(name: &str) -> Option<Lifetime> {
 
 fn lifetime_ns(word: Lifetime, text: &str) -> Result<u64, String> {
     let (named_ns, named) = word.named_value();
-    if text == named {
+    if means(text, named) {
         return Ok(named_ns);
     }
     let wrong = || format!("{}: '{text}': {named} or a time is expected, as in 30d or 12h", word.name());
@@ -126,7 +138,7 @@ pub(crate) fn tier_word(name: &str) -> Option<Tiers> {
 fn tiers(name: &str, text: &str) -> Result<Tiers, String> {
     let age = |never: &str| match parse_duration(text) {
         Ok(age) => Ok(Some(u64::try_from(age.as_nanos()).unwrap_or(NEVER))),
-        Err(_) if text == never => Ok(Some(NEVER)),
+        Err(_) if means(text, never) => Ok(Some(NEVER)),
         Err(_) => Err(format!("{name}: '{text}': {never} or a time is expected, as in 1h or 30d")),
     };
     Ok(match name {
@@ -167,13 +179,13 @@ fn kept(word: Word, text: &str) -> Result<Kept, String> {
     let number = || text.parse::<u32>().map_err(|_| format!("{name}: '{text}' is not a valid number"));
     let mut kept = Kept::default();
     match word {
-        Word::Keep if text == "all" => kept.keep_ns = Some(ALL_TIME),
+        Word::Keep if means(text, "all") => kept.keep_ns = Some(ALL_TIME),
         Word::Keep => {
             let time = parse_duration(text)
                 .map_err(|_| format!("keep: '{text}': all or a time is expected, as in 30d or 12h"))?;
             kept.keep_ns = Some(u64::try_from(time.as_nanos()).unwrap_or(ALL_TIME));
         }
-        Word::Versions if text == "all" => kept.versions = Some(ALL_VERSIONS),
+        Word::Versions if means(text, "all") => kept.versions = Some(ALL_VERSIONS),
         Word::Versions => kept.versions = Some(number()?),
         Word::Daily => kept.daily = Some(number()?),
         Word::Weekly => kept.weekly = Some(number()?),
@@ -203,15 +215,25 @@ pub(crate) fn kind(name: &str) -> Result<PolicyKind, String> {
     })
 }
 
+/// The last rule needs no size. If it is the only one, the shortest files stay inline, as they do without a policy.
 fn span(text: &str) -> Result<SpanPolicy, String> {
-    let rule = |rule: &str| {
-        let (size, layout) = rule
-            .split_once(':')
-            .ok_or_else(|| format!("span: '{rule}': SIZE:LAYOUT is expected, as in 64M:4+2"))?;
+    let count = text.split(',').count();
+    let rule = |(n, rule): (usize, &str)| {
+        let (max_size, layout) = match rule.split_once(':') {
+            Some((size, layout)) => (size_of(size)?, layout),
+            None if n + 1 == count && layout_of(rule).is_ok_and(|(data, _)| data > 0) => {
+                (DEFAULT_SPAN_BYTES, rule)
+            }
+            None => return Err(format!("span: '{rule}': SIZE:LAYOUT is expected, as in 64M:4+2")),
+        };
         let (data, parity) = layout_of(layout)?;
-        Ok(SpanRule { max_size: size_of(size)?, data, parity })
+        Ok(SpanRule { max_size, data, parity })
     };
-    Ok(SpanPolicy { rules: text.split(',').map(rule).collect::<Result<_, String>>()? })
+    let mut rules: Vec<SpanRule> = text.split(',').enumerate().map(rule).collect::<Result<_, String>>()?;
+    if !text.contains(':') {
+        rules.insert(0, SpanRule { max_size: DEFAULT_INLINE_BYTES, data: 0, parity: 0 });
+    }
+    Ok(SpanPolicy { rules })
 }
 
 fn layout_of(text: &str) -> Result<(u32, u32), String> {
@@ -266,7 +288,7 @@ fn class_of(text: &str) -> Result<u32, String> {
 
 fn snapshot(text: &str) -> Result<SnapshotPolicy, String> {
     let mut policy = SnapshotPolicy::default();
-    if text == "all" {
+    if means(text, "all") {
         return Ok(policy);
     }
     for rule in text.split(',') {
@@ -285,15 +307,9 @@ fn snapshot(text: &str) -> Result<SnapshotPolicy, String> {
 
 /// `64K`, `64KiB`, `65536`.
 fn size_of(text: &str) -> Result<u32, String> {
-    let wrong = || format!("'{text}' is not a valid size; use 4096, 64K or 8M (powers of 1024)");
-    let upper = text.to_ascii_uppercase();
-    let digits = upper.trim_end_matches("IB").trim_end_matches('B');
-    let (number, shift) = match digits.strip_suffix(['K', 'M', 'G']) {
-        Some(number) => (number, 10 * (1 + "KMG".find(&digits[number.len()..]).unwrap_or(0))),
-        None => (digits, 0),
-    };
-    let number: u32 = number.parse().map_err(|_| wrong())?;
-    number.checked_mul(1 << shift).ok_or_else(|| format!("'{text}' is too large"))
+    let wrong = |_| format!("'{text}' is not a valid size; use 4096, 64K or 8M (powers of 1024)");
+    let bytes = sizes::typed(text).map_err(wrong)?;
+    u32::try_from(bytes).map_err(|_| format!("'{text}' is too large"))
 }
 
 /// What [`parse`] reads, without the name.
@@ -414,11 +430,29 @@ mod tests {
     }
 
     #[test]
+    fn usual_words_and_short_forms_are_understood() {
+        for (typed, printed) in [
+            ("keep=forever", "keep=all"),
+            ("versions=unlimited", "versions=all"),
+            ("noncurrent=Forever", "noncurrent=all"),
+            ("snapshot=forever", "snapshot=all"),
+            ("local=always", "local=all"),
+            ("expire=off", "expire=never"),
+            ("cloud=none", "cloud=never"),
+            ("span=mirror1", "span=4K:inline,64M:mirror1"),
+            ("span=10+4", "span=4K:inline,64M:10+4"),
+            ("span=64K:mirror3,4+2", "span=64K:mirror3,64M:4+2"),
+        ] {
+            assert_eq!(parse(typed), Ok(parse(printed).unwrap()), "{typed}");
+        }
+    }
+
+    #[test]
     fn sizes_are_read_as_people_write_them() {
-        for text in ["64K", "64k", "64KiB", "64KB", "65536"] {
+        for text in ["64K", "64k", "64KiB", "64KB", "65536", "0.0625M"] {
             assert_eq!(size_of(text), Ok(65536), "{text}");
         }
-        for text in ["", "K", "-1", "1.5M", "4T", "5G", "0x10", "9999999999"] {
+        for text in ["", "K", "-1", "1.5", "4T", "5G", "0x10", "9999999999"] {
             assert!(size_of(text).is_err(), "{text}");
         }
     }
@@ -429,6 +463,9 @@ mod tests {
             ("span", "KIND=RULES"),
             ("spam=4K", "unknown policy 'spam'"),
             ("span=64M", "SIZE:LAYOUT"),
+            ("span=inline", "SIZE:LAYOUT"),
+            ("span=mirror3,4+2", "SIZE:LAYOUT"),
+            ("keep=never", "all or a time"),
             ("span=64M:4-2", "'4-2' is not a valid layout"),
             ("span=64M:0+2", "at least one data block"),
             ("span=64M:mirror0", "'mirror0' is not a valid layout"),

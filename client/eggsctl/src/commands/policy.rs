@@ -54,17 +54,18 @@ enum PolicyCommand {
 Policies, as `policy get` prints them (sizes are powers of 1024):
   span=SIZE:LAYOUT,…     spans of up to SIZE are stored as LAYOUT: inline (in the metadata, up to 16K),
                          mirrorN (N copies), D+P (D data and P parity blocks: any P may be lost; D 1 to 16, P 0 to 16).
-                         The last SIZE is what longer files are cut into, at most 100M.
+                         The last SIZE is what longer files are cut into, at most 100M; without it, 64M.
+                         span=LAYOUT is short for span=4K:inline,64M:LAYOUT.
   block=SIZE:CLASS,…     blocks of up to SIZE are on disks of CLASS: HDD, FLASH, CLASS4 …, or in the bucket: CLOUD. The last
                          without SIZE.
-  stripe=SIZE            cells of about SIZE, 4K to 16M: what a small read fetches at least.
+  stripe=SIZE            cells of about SIZE, 4K to 16M; each has its own checksum.
   share=on|off           copies and new versions share unchanged bytes with their sources. Programs of 0.2.0 cannot read
                          such files. On in new clusters, off in upgraded ones; only admins may set it.
   cloud=TIME             contents of this age are copied to the bucket; or never.
   local=TIME             contents of this age leave the disks once they are copied, and younger ones if the disks are
                          90 % full; or all. Spans under 1M stay.
   spill=CLOUD|off        what finds no room on the disks is written to the bucket.
-  keep=TIME              deleted files and old versions are kept for TIME: 30d (days), 12h …; or all: forever.
+  keep=TIME              deleted files and old versions are kept for TIME: 30d (days), 12h …; or all, or forever.
   versions=N             at most N old versions of a name are kept, also within that time; or all.
   daily=N weekly=N       one snapshot is made each day or week, and kept for N days or weeks.
   locked=on|off          these snapshots are locked until they end: no login can remove them or purge what they have.
@@ -81,7 +82,7 @@ Examples:
   eggsctl policy set /photos block=1M:FLASH,HDD stripe=1M
   eggsctl policy set /archive cloud=1h local=30d spill=CLOUD
   eggsctl policy set /logs expire=90d
-  eggsctl policy set /scratch span=64M:mirror1 snapshot=1d")]
+  eggsctl policy set /scratch span=mirror1 keep=1d")]
 struct PolicySet {
     /// If less is kept than before, begin at once instead of a day later
     #[arg(long)]
