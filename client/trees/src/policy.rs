@@ -30,6 +30,9 @@ use crate::retention::collect_and_estimate;
 use crate::run::Run;
 use crate::{About, ClusterPath, Collectable, Error, Result, Trees};
 
+/// Part of a shard's refusal when a directory remembers no further former policies. Replicas store that text, so it stays.
+const TOO_OFTEN: &str = "changed too often within a day";
+
 /// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`, `share=on`, `cloud=1h`, `local=30d`, `spill=CLOUD`, `keep=30d`,
 /// `versions=100`, `daily=7`, `weekly=5`, `locked=on`, `versioning=on`, `noncurrent=30d`, `expire=90d`, `object-lock=on`, or `snapshot=30d,100v` for `keep` and `versions`. Sizes are powers of 1024.
 #[derive(Debug, Clone, PartialEq)]
@@ -179,6 +182,15 @@ impl PolicyChange {
     pub fn at_once(self, at_once: bool) -> PolicyChange {
         PolicyChange { at_once, ..self }
     }
+
+    /// Whether all that it says about the past is to keep everything. Then there is no mistake to wait for.
+    fn ends_nothing(&self) -> bool {
+        let keeps_all = |word: Word| match word {
+            Word::Keep | Word::Versions => word.of(&self.kept).is_none_or(|value| value == word.unsaid()),
+            Word::Daily | Word::Weekly => word.of(&self.kept).is_none(),
+        };
+        Word::ALL.into_iter().all(keeps_all) && self.unset_words.is_empty() && self.lifetimes.ends_nothing()
+    }
 }
 
 /// What follows from [`Trees::change_policies`].
@@ -209,6 +221,23 @@ impl PoliciesChanged {
 impl Trees {
     /// Sets and unsets policies of a directory. Only admins may change `share`, and how long the past is kept.
     pub fn change_policies<'a>(
+        &'a self,
+        path: &'a ClusterPath,
+        change: &'a PolicyChange,
+    ) -> BoxFuture<'a, Result<PoliciesChanged>> {
+        Box::pin(async move {
+            match self.apply_change(path, change).await {
+                // A change at once needs no room for the former policy.
+                Err(error) if error.reason().contains(TOO_OFTEN) && change.ends_nothing() => {
+                    let at_once = change.clone().at_once(true);
+                    self.apply_change(path, &at_once).await
+                }
+                changed => changed,
+            }
+        })
+    }
+
+    fn apply_change<'a>(
         &'a self,
         path: &'a ClusterPath,
         change: &'a PolicyChange,
@@ -397,6 +426,24 @@ mod tests {
         assert_eq!(words, kept(&["keep=30d", "versions=10", "daily=7"]).unwrap());
         for typed in [["snapshot=30d", "keep=7d"], ["keep=30d", "keep=7d"], ["versions=5", "snapshot=30d"]] {
             assert_eq!(kept(&typed).unwrap_err().kind(), crate::ErrorKind::Invalid, "{typed:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_change_that_keeps_everything_may_skip_its_day() {
+        let change = |typed: &str| {
+            typed
+                .split(' ')
+                .fold(PolicyChange::new(), |change, text| change.set(text.parse().unwrap()).unwrap())
+        };
+        assert!(change("keep=all versions=all noncurrent=all expire=never").ends_nothing());
+        for typed in
+            ["keep=9y", "keep=all versions=9", "daily=0", "expire=9y", "keep=all versioning=suspended"]
+        {
+            assert!(!change(typed).ends_nothing(), "{typed}");
+        }
+        for name in ["keep", "expire", "versioning"] {
+            assert!(!change("versions=all").unset(name.parse().unwrap()).ends_nothing(), "{name}");
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use eggs_client::{DirectoryPolicies, LifetimeChange};
 use eggs_proto::pb::{Versioning, VersioningChange};
-use eggs_proto::retention::Lifetime;
+use eggs_proto::retention::{ALL_TIME, Lifetime};
 
 use super::Line;
 use crate::policy_text::lifetime_text;
@@ -27,6 +27,12 @@ impl Lifetimes {
 
     pub fn set(&mut self, word: Lifetime, ns: u64) -> Result<()> {
         self.set.insert(word, ns).map_or(Ok(()), |_| Err(given_twice()))
+    }
+
+    /// Whether it says nothing but `noncurrent=all` and `expire=never`.
+    pub fn ends_nothing(&self) -> bool {
+        let is_endless = self.set.iter().all(|(&word, &ns)| word != Lifetime::ObjectLock && ns == ALL_TIME);
+        is_endless && self.versioning.is_none() && !self.unset_versioning && self.unset.is_empty()
     }
 
     /// The change for a directory with these policies. `None` if it only unsets what the directory does not have. So `unset all` also works
