@@ -25,7 +25,7 @@ pub struct JsonFlag {
 /// Reads the past.
 #[derive(Debug, Clone, Args)]
 pub struct AtArg {
-    /// Read from history: the state at this time or in the snapshot of this name: 10min (ago), 'yesterday 18:00', monday,
+    /// Read from history: the state at this time or in the snapshot of this name: 10min (ago), 15:00 (today), 'yesterday 18:00', monday,
     /// 2026-12-01, '2026-12-01 18:00', RFC 3339
     #[arg(long, value_name = "TIME", value_parser = moment::typed)]
     at: Option<Moment>,
@@ -75,7 +75,38 @@ pub fn lifetime(text: &str) -> Result<Duration, String> {
     lifetime.ok_or_else(|| format!("must be from {least} to {most}"))
 }
 
+/// For clap: a number of things, as in `500k`, `1.5M` or `1,000,000`. Unlike those of sizes, its units are powers of 1000.
+pub fn count(text: &str) -> Result<u64, String> {
+    let wrong = || format!("'{text}' is not a valid number; use 1000, 500k or 1.5M");
+    let upper = text.to_ascii_uppercase();
+    let mut units = [('K', 3), ('M', 6), ('G', 9)].into_iter();
+    let with_unit = units.find_map(|(unit, zeros)| Some((upper.strip_suffix(unit)?, zeros)));
+    let (number, zeros) = with_unit.unwrap_or((upper.as_str(), 0));
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    // In many countries, `1,5M` means 1.5M.
+    let is_grouped = whole.split([',', '_']).skip(1).all(|group| group.len() == 3);
+    if whole.is_empty() || !is_grouped || fraction.len() > zeros {
+        return Err(wrong());
+    }
+    format!("{}{fraction:0<zeros$}", whole.replace([',', '_'], "")).parse().map_err(|_| wrong())
+}
+
 pub fn replicas(text: &str) -> Result<u32, String> {
     let replicas = text.parse().ok().filter(|replicas| eggs_proto::limits::REPLICAS.contains(replicas));
     replicas.ok_or_else(|| "a group has 1, 3 or 5 replicas".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_have_decimal_units() {
+        for text in ["1500000", "1.5M", "1500k", "1,500,000", "1_500_000", "0.0015G"] {
+            assert_eq!(count(text), Ok(1_500_000), "{text}");
+        }
+        for text in ["", "M", "-1", "1.5", "1,5M", "1.0001k", "1MB", "99999999999G"] {
+            assert!(count(text).is_err(), "{text}");
+        }
+    }
 }

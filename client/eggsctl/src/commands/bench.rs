@@ -37,10 +37,15 @@ pub struct Bench {
     #[arg(long, value_name = "SIZE", default_value = "256M", value_parser = sizes::typed)]
     size: u64,
     /// The number of small files
-    #[arg(long, value_name = "COUNT", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "COUNT", default_value_t = 1000, value_parser = files)]
     files: u32,
     #[command(flatten)]
     json: JsonFlag,
+}
+
+fn files(text: &str) -> Result<u32, String> {
+    let files = u32::try_from(crate::args::count(text)?).ok().filter(|&files| files > 0);
+    files.ok_or_else(|| format!("must be from 1 to {}", u32::MAX))
 }
 
 /// A directory as it was typed, with its result.

@@ -12,7 +12,7 @@ use crate::args::AtArg;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::Out;
-use eggs_trees::{About, ClusterPath, glob};
+use eggs_trees::{About, ClusterPath, glob, sizes};
 
 const STDIN_BYTES: usize = 256 << 10;
 
@@ -22,10 +22,10 @@ const STDIN_BYTES: usize = 256 << 10;
 #[derive(Debug, Args)]
 pub struct Cat {
     /// Start at this byte of each file
-    #[arg(long, value_name = "BYTES", default_value_t = 0)]
+    #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = sizes::typed)]
     offset: u64,
     /// Print at most this many bytes of each file
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = sizes::typed)]
     length: Option<u64>,
     #[command(flatten)]
     at: AtArg,

@@ -4,13 +4,17 @@ use clap::{Args, Subcommand};
 use eggs_client::{Limits, Usage};
 use eggs_proto::limits::PARITY_BLOCKS_MAX;
 use eggs_trees::path::escape;
-use eggs_trees::{About as _, ClusterPath, sizes};
+use eggs_trees::{About as _, ClusterPath, sizes, times};
 use serde::Serialize;
 
 use crate::args::{self, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, JsonStored, percent, size, stored_remark, table};
+use crate::stderr::warn;
+
+/// A smaller size without a unit gets a warning: people who type `--history 50` may mean gigabytes, days or versions.
+const UNWARNED_BYTES_MIN: u64 = 1000;
 
 /// Limit the bytes, files and history of a directory
 ///
@@ -74,12 +78,12 @@ struct LimitArgs {
     /// The most bytes, as in 500M or 10G (powers of 1024), or none
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     bytes: Option<Limit>,
-    /// The most files, symbolic links and directories, or none
+    /// The most files, symbolic links and directories, as in 500k or 1M (powers of 1000), or none
     #[arg(long, value_name = "N", value_parser = files)]
     files: Option<Limit>,
     /// The most bytes of deleted files and old versions, or none. Beyond it, the oldest that no snapshot keeps are removed permanently,
     /// whatever the policy keep says
-    #[arg(long, value_name = "SIZE", value_parser = bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = history)]
     history: Option<Limit>,
     /// The fewest parity blocks that writers may choose, or none. Both 4+2 and mirror3 have 2
     #[arg(long, value_name = "N", value_parser = parity)]
@@ -105,13 +109,33 @@ impl LimitArgs {
 #[derive(Debug, Clone, Copy)]
 struct Limit(Option<u64>);
 
+impl Limit {
+    fn parse(text: &str, number: fn(&str) -> Result<u64, String>) -> Result<Limit, String> {
+        if matches!(text, "none" | "unlimited") {
+            return Ok(Limit(None));
+        }
+        number(text).map(|number| Limit(Some(number))).map_err(|why| format!("{why}, or none"))
+    }
+}
+
 fn bytes(text: &str) -> Result<Limit, String> {
-    (text != "none").then(|| sizes::typed(text)).transpose().map(Limit)
+    if text.parse::<u64>().is_ok_and(|bytes| (1..UNWARNED_BYTES_MIN).contains(&bytes)) {
+        warn(&format!("{text} has no unit, so it means {text} bytes; write {text}B, or {text}M, {text}G"));
+    }
+    Limit::parse(text, sizes::typed)
+}
+
+fn history(text: &str) -> Result<Limit, String> {
+    bytes(text).map_err(|why| match times::parse_duration(text) {
+        Ok(_) => {
+            format!("this limit is a size, as in 10G; for a time, run `eggsctl policy set PATH keep={text}`")
+        }
+        Err(_) => why,
+    })
 }
 
 fn files(text: &str) -> Result<Limit, String> {
-    let number = (text != "none").then(|| text.parse()).transpose();
-    number.map(Limit).map_err(|_| format!("'{text}' is not a number of files; use 1000000 or none"))
+    Limit::parse(text, args::count)
 }
 
 fn parity(text: &str) -> Result<Limit, String> {

@@ -68,18 +68,30 @@ fn full_quotas_and_directories_without_parity_are_named() {
     for quota in ["/lab --bytes 1M", "/lab/a/sub --bytes 1000 --min-parity 1", "/lab/b --files 5"] {
         ctl.ok(&format!("quota set {quota}"));
     }
+    let unitless = ctl.run("quota set /lab/b --history 50".split(' ')).code(0);
+    assert!(unitless.stderr.contains("it means 50 bytes"), "{unitless:?}");
     put(&ctl, "/lab/a/sub/f", 950);
     ctl.ok("policy set /scratch span=64M:2+0");
+    ctl.ok("policy set / span=mirror1");
     put(&ctl, "/scratch/f", 10_000);
     until("doctor names both", TOO_LONG, || {
         let said = ctl.run(["doctor", "--json"]).text();
-        let words = ["1 quota is nearly full: /lab/a/sub (95 % of its bytes)", "asks for that in /scratch"];
+        let words =
+            ["1 quota is nearly full: /lab/a/sub (95 % of its bytes)", "asks for that in /, /scratch"];
         words.iter().all(|words| said.contains(words)).then_some(())
     });
     let problems = ctl.run(["doctor", "--json"]).json()["problems"].to_string();
     assert!(!problems.contains("quota_nearly_full") && !problems.contains("without_parity"), "{problems}");
     let gauge = || metric(up.address(), "eggs_shuckle_quotas_nearly_full", "");
     until("the metric has it", TOO_LONG, || (gauge() > 0.0).then_some(()));
+
+    // A directory remembers only some former policies, but can always be told to keep everything.
+    let expire = |age: &str| ctl.run(["policy", "set", "/lab/b", &format!("expire={age}")]);
+    for days in 1..=eggs_proto::limits::FORMER_KEPT_MAX {
+        let _ = expire(&format!("{days}d")).code(0);
+    }
+    let _ = expire("99d").refused(&["too often"]);
+    assert!(expire("never").code(0).text().contains("expire=never"));
 
     let ann = granted(&ctl, folder.path(), "ann", "/lab/a reader");
     let own = ann.ok("quota ls --json").json();

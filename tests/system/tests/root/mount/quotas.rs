@@ -99,7 +99,7 @@ fn a_new_quota_stops_a_file_that_is_being_written() {
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
     let (mut log, mut written) = (File::create(mount.path().join("q/sub/log")).unwrap(), 5);
     log.write_all(b"first").unwrap();
-    ctl.ok("quota set /q --bytes 1");
+    ctl.ok("quota set /q --bytes 1B");
     let refused = until("a write is refused", TOO_LONG, || log.write(b"x").map(|more| written += more).err());
     assert_eq!(refused.kind(), ErrorKind::QuotaExceeded);
     log.sync_all().unwrap();
