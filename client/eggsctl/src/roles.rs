@@ -2,6 +2,9 @@
 
 use clap::ValueEnum;
 use eggs_client::{ClusterRole, UserRole};
+use eggs_proto::names::GROUP_PREFIX;
+
+use crate::failure::Failure;
 
 /// In the cluster.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -45,6 +48,16 @@ impl From<GrantedRole> for UserRole {
             GrantedRole::Writer => UserRole::Writer,
             GrantedRole::Admin => UserRole::Admin,
         }
+    }
+}
+
+/// Adds how a group is written to the refusal of an unknown `user`. Whether there is such a group, only the cluster's admins may ask.
+pub fn or_group(failure: Failure, user: &str) -> Failure {
+    match failure {
+        Failure::Refused { subject, reason } if reason.contains(&format!("there is no user {user}")) => {
+            Failure::refused(subject, format!("{reason}; for a group, write {GROUP_PREFIX}{user}"))
+        }
+        failure => failure,
     }
 }
 

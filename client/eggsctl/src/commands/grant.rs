@@ -11,7 +11,7 @@ use crate::args::SecretArgs;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::progress::Line;
-use crate::roles::GrantedRole;
+use crate::roles::{GrantedRole, or_group};
 
 /// The first pause between two looks at the grant. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -46,7 +46,8 @@ pub struct Grant {
 impl Grant {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let grant = client.grant(&self.user, &self.path, self.role.into()).await.about(&self.path)?;
+        let grant = client.grant(&self.user, &self.path, self.role.into()).await.about(&self.path);
+        let grant = grant.map_err(|error| or_group(error.into(), &self.user))?;
         // The grant is made, whether this is answered or not.
         if let Ok(Some(wider)) = client.wider_right(&self.user, &self.path, Some(grant.role)).await {
             context

@@ -9,7 +9,7 @@ use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{table, with_path};
-use crate::roles::state;
+use crate::roles::{or_group, state};
 
 /// List the roles that users have in directories
 ///
@@ -33,7 +33,9 @@ impl Grants {
         let grants = match (client.login().filter(|_| !is_admin), self.user.as_deref()) {
             (Some(_), None) => client.visible_grants().await?,
             (Some(login), Some(user)) if user == login.name => client.own_grants().await?,
-            (_, user) => client.grants(user).await?,
+            (_, user) => {
+                client.grants(user).await.map_err(|error| or_group(error.into(), user.unwrap_or_default()))?
+            }
         };
         let grants = DirectoryPaths::new(client).of_grants(grants).await?;
         if self.json.json {

@@ -10,6 +10,7 @@ use eggs_trees::{About, ClusterPath};
 use crate::args::SecretArgs;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::roles::or_group;
 
 /// A revoke must work while a shard is down. After this time, it does not say what a group still allows.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,9 +37,10 @@ pub struct Revoke {
 impl Revoke {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
+        let refused = |error: eggs_trees::Error| or_group(error.into(), &self.user);
         match (self.path, self.inode) {
             (Some(path), _) => {
-                client.revoke(&self.user, &path).await.about(&path)?;
+                client.revoke(&self.user, &path).await.about(&path).map_err(refused)?;
                 let left =
                     tokio::time::timeout(CHECK_TIMEOUT, client.wider_right(&self.user, &path, None)).await;
                 if let Ok(Ok(Some(left))) = left
@@ -48,7 +50,7 @@ impl Revoke {
                 }
                 Ok(())
             }
-            (None, Some(inode)) => Ok(client.revoke_inode(&self.user, inode).await.about(inode)?),
+            (None, Some(inode)) => client.revoke_inode(&self.user, inode).await.about(inode).map_err(refused),
             (None, None) => Err(Failure::Usage("PATH or --inode is needed".to_owned())),
         }
     }

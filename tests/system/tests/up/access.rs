@@ -34,7 +34,9 @@ fn admins_grant_and_revoke_and_users_see_their_own() {
     ctl.ok("mkdir -p /team/x /team/y");
     assert_eq!(ann.ok("whoami --json").json()["role"], "none");
     assert_eq!(ann.ok("grants").text(), "no grants\n");
-    ctl.refused("grant eve /team/x reader", &["there is no user eve"]);
+    for command in ["grant eve /team/x reader", "revoke eve /team/x", "grants eve"] {
+        ctl.refused(command, &["there is no user eve", "group:eve"]);
+    }
     ctl.refused("grant ann /team/z reader", &["no such file"]);
     for grant in ["ann /team/x admin", "ann /team/y reader", "bob /team/y writer", "anonymous /team/y reader"]
     {
