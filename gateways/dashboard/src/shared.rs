@@ -90,7 +90,8 @@ async fn answer(state: &Arc<Shared>, uri: &Uri, request: &HeaderMap) -> Result<R
     }
     let after = query.strip_prefix("after=").map(decoded).unwrap_or_default();
     let page = visit.list(found, after).await?;
-    Ok(html::listing(&visit, &names, &page))
+    let total = visit.total(found, &page).await;
+    Ok(html::listing(&visit, &names, &page, total))
 }
 
 fn decoded(part: &str) -> Bytes {

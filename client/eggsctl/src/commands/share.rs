@@ -19,8 +19,8 @@ use crate::roles::state;
 
 /// Print a link that shows a file or a directory without a login
 ///
-/// The dashboard's port serves it. It shows the file or directory as it is at each visit, or as it was with --at, and nothing else. It works
-/// only while you may read that yourself, and cannot be printed again. Example: eggsctl share /lab/results --for 7d
+/// The dashboard's port serves it. It shows the file or directory as it is at each visit, or as it was with --at, and nothing else. The page of a
+/// directory has your user name. A link works only while you may read that yourself, and cannot be printed again. Example: eggsctl share /lab/results --for 7d
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Share {
@@ -29,7 +29,7 @@ pub struct Share {
     /// The file or directory
     #[arg(value_name = "PATH", value_parser = crate::args::path(), required = true)]
     path: Option<ClusterPath>,
-    /// How long the link works: 12h, 30d; at most 366d
+    /// How long the link works, or until when: 12h, 30d, 2027-06-30; at most 366d
     #[arg(long = "for", value_name = "TIME", value_parser = lifetime, default_value = "7d")]
     lasts: Duration,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! The pages of a link. They have no script, and say nothing of its maker or of what is above it.
+//! The pages of a link. They have no script, name its maker, and say nothing of what is above it.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ use eggs_proto::{Time, text};
 use eggs_trees::path::escape;
 use eggs_trees::times;
 
-use super::visit::{Page, Visit};
+use super::visit::{Page, Total, Visit, as_file};
 use crate::error::Code;
 
 /// The messages of errors may have paths, so a holder gets none of them.
@@ -34,7 +34,7 @@ pub(super) fn refusal(code: Code) -> Response {
 }
 
 /// A page of the directory at `names` below the link.
-pub(super) fn listing(visit: &Visit, names: &[Bytes], page: &Page) -> Response {
+pub(super) fn listing(visit: &Visit, names: &[Bytes], page: &Page, total: Option<Total>) -> Response {
     let top = shown(visit.name());
     let mut here = format!("{SHARE_LINKS}{}/", in_url(visit.token.as_bytes()));
     let mut body = format!("<h1><a href=\"{here}\">{top}</a>");
@@ -44,10 +44,16 @@ pub(super) fn listing(visit: &Visit, names: &[Bytes], page: &Page) -> Response {
     }
     let at = Time(visit.link.at);
     let instant = if at.is_unset() { String::new() } else { format!("As it was at {}. ", utc(at)) };
+    let maker = &visit.link.user;
+    let sender =
+        if maker.is_empty() { String::new() } else { format!("Shared by {}. ", shown(maker.as_bytes())) };
+    let total = total.map_or_else(String::new, |Total { files, bytes }| {
+        format!("{}, {} in all. ", text::count(files, "file", "files"), text::size(bytes))
+    });
     let _ = write!(
         body,
         "</h1>\n<p><a class=\"button\" rel=\"nofollow\" href=\"{here}?zip\">Download all as zip</a>\n\
-         <span>{instant}This link works until {}.</span></p>\n\
+         <span>{sender}{total}{instant}This link works until {}.</span></p>\n\
          <table>\n<tr><th>Name</th><th>Size</th><th>Modified</th></tr>\n",
         utc(Time(visit.link.expires_at))
     );
@@ -68,9 +74,7 @@ fn row(here: &str, entry: &Entry) -> String {
     if entry.target.is_directory() {
         return format!("<tr><td><a href=\"{address}/\">{name}/</a></td><td></td><td></td></tr>\n");
     }
-    let file =
-        entry.metadata.as_ref().filter(|found| !found.inode.is_symlink() && found.special_file().is_none());
-    let Some(file) = file else { return format!("<tr><td>{name}</td><td></td><td></td></tr>\n") };
+    let Some(file) = as_file(entry) else { return format!("<tr><td>{name}</td><td></td><td></td></tr>\n") };
     let size = text::size(file.size);
     format!("<tr><td><a href=\"{address}\">{name}</a></td><td>{size}</td><td>{}</td></tr>\n", utc(file.mtime))
 }

@@ -3,9 +3,10 @@
 //! Names are looked up one by one, from the link's directory. Symbolic links are never followed, and no name is `..`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_client::{Entry, ListOptions, Resolved, View};
+use eggs_client::{Entry, ListOptions, Metadata, Resolved, View};
 use eggs_proto::names::UPLOADS;
 use eggs_proto::{InodeId, Time, pb};
 
@@ -15,6 +16,8 @@ use crate::error::{Code, Error, Result};
 
 /// The names on one page of a directory.
 const PAGE_NAMES: usize = 1000;
+/// After this time, a page has the stored totals, which may be seconds old. After twice as long, it has none.
+const TOTAL_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Visit {
     pub token: String,
@@ -31,6 +34,20 @@ pub(super) struct Page {
     pub entries: Vec<Entry>,
     /// The next page begins after this name.
     pub next: Option<Bytes>,
+    is_first: bool,
+}
+
+/// The files in a directory and below it.
+#[derive(Clone, Copy)]
+pub(super) struct Total {
+    pub files: u64,
+    pub bytes: u64,
+}
+
+/// The attributes of an entry that can be downloaded.
+pub(super) fn as_file(entry: &Entry) -> Option<&Metadata> {
+    let found = entry.metadata.as_ref().filter(|_| !entry.target.is_directory());
+    found.filter(|found| !found.inode.is_symlink() && found.special_file().is_none())
 }
 
 fn missing() -> Error {
@@ -100,6 +117,7 @@ impl Visit {
     }
 
     pub async fn list(&self, directory: InodeId, after: Bytes) -> Result<Page> {
+        let is_first = after.is_empty();
         let options =
             ListOptions { after, attributes: true, page: PAGE_NAMES as u32, ..ListOptions::default() };
         let mut listing = self.view.list_inode(directory, options);
@@ -115,6 +133,27 @@ impl Visit {
         listing.check_whole()?;
         let next = entries.last().filter(|_| !listing.has_ended()).map(|last| last.name.clone());
         entries.sort_by_key(|entry| !entry.target.is_directory());
-        Ok(Page { entries, next })
+        Ok(Page { entries, next, is_first })
+    }
+
+    /// `None` if it would take a walk of the tree: the cluster has totals only of the present.
+    pub async fn total(&self, directory: InodeId, page: &Page) -> Option<Total> {
+        if !page.is_first {
+            return None;
+        }
+        if page.next.is_none() && !page.entries.iter().any(|entry| entry.target.is_directory()) {
+            let sizes = || page.entries.iter().filter_map(as_file).map(|file| file.size);
+            return Some(Total {
+                files: sizes().count() as u64,
+                bytes: sizes().fold(0, u64::saturating_add),
+            });
+        }
+        if !self.view.time().is_unset() {
+            return None;
+        }
+        let counting =
+            async { self.view.client().census_within(TOTAL_PATIENCE).await?.usage(directory).await };
+        let usage = tokio::time::timeout(2 * TOTAL_PATIENCE, counting).await.ok()?.ok()?;
+        Some(Total { files: usage.files, bytes: usage.bytes })
     }
 }

@@ -84,6 +84,10 @@ fn a_link_shows_its_tree_and_nothing_else() {
     assert_eq!(then.text("gone"), "deleted");
     let page = now.text("");
     assert!(page.contains("&lt;b&gt;.html") && page.contains("deep/"), "{page}");
+    assert!(now.text("deep/").contains("Shared by ann. 1 file, 6 B in all."));
+    until("the page has the total", TOO_LONG, || {
+        now.text("").contains("2 files, 14 B in all.").then_some(())
+    });
     assert!(["<b>", "gone", "team", "hidden"].iter().all(|word| !page.contains(word)), "{page}");
     assert!(now.get("%3Cb%3E.html").header("content-disposition").starts_with("attachment"), "DB-4");
     let zip = now.text("?zip");
