@@ -411,6 +411,9 @@ paths:
                 path: {$ref: '#/components/schemas/Path'}
                 bytes: {type: [integer, 'null']}
                 files: {type: [integer, 'null']}
+                limit_history_bytes: {type: [integer, 'null'], description: 'As in Usage. If it is left out, it stays as it is.'}
+                min_parity: {type: [integer, 'null'], description: Likewise.}
+                removes_history: {type: boolean, description: 'Sets a new limit on history although the directory has more. Without it, that is 409.'}
       responses:
         '200':
           description: OK
@@ -741,10 +744,11 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [id, secret]
+                required: [id, secret, endpoint]
                 properties:
                   id: {type: string}
                   secret: {type: string}
+                  endpoint: {type: [string, 'null'], description: The URL of the S3 gateway that runs in the same process. The cluster does not know others.}
         default: {$ref: '#/components/responses/Error'}
     delete:
       summary: Removes an access key. Only an admin can remove those of others.
@@ -1133,9 +1137,10 @@ components:
         problem: {type: [string, 'null'], description: Null if it has passed.}
     Answer:
       type: object
-      required: [state, headline, detail, can_lose, backups, problems, is_empty, now]
+      required: [state, is_redundant, headline, detail, can_lose, backups, problems, is_empty, now]
       properties:
         state: {type: string, enum: [safe, attention, at_risk, lost, unavailable, unknown]}
+        is_redundant: {type: boolean, description: 'The state is safe, and the files survive the loss of any host or device.'}
         headline: {type: string, description: As in "All files are safe."}
         detail: {type: string, description: As in "You can lose any 1 host or 2 disks."}
         can_lose: {oneOf: [{$ref: '#/components/schemas/CanLose'}, {type: 'null'}]}
@@ -1380,7 +1385,7 @@ components:
         files: {type: [integer, 'null']}
     Usage:
       type: object
-      required: [name, path, deleted, files, directories, entries, bytes, past_files, past_bytes, snapshot_bytes, next_freed_at, quota]
+      required: [name, path, deleted, files, directories, entries, bytes, past_files, past_bytes, snapshot_bytes, next_freed_at, quota, limit_history_bytes, min_parity]
       properties:
         name: {type: string}
         path: {$ref: '#/components/schemas/Path'}
@@ -1394,6 +1399,8 @@ components:
         snapshot_bytes: {type: integer, description: What only snapshots keep.}
         next_freed_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: When its policy frees its history. Null for children.}
         quota: {oneOf: [{$ref: '#/components/schemas/Quota'}, {type: 'null'}]}
+        limit_history_bytes: {type: [integer, 'null'], description: 'Beyond it, the oldest history that no snapshot keeps is removed permanently.'}
+        min_parity: {type: [integer, 'null'], description: The fewest parity blocks that writers may choose.}
     DirectorySpace:
       type: object
       required: [directory, children, more, current_to]

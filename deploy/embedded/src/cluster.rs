@@ -63,6 +63,8 @@ pub struct More {
     pub advertise: Option<(String, Option<u16>)>,
     /// The certificate that the dashboards show to browsers.
     pub certificate: eggs_dashboard::DashboardArgs,
+    /// The URL of the S3 gateway that runs beside the cluster. The dashboards show it with new access keys.
+    pub s3_endpoint: Option<String>,
     /// Disks anywhere, in place of [`Config::disks`]. They are added to those that the cluster has, and remembered.
     pub disks: Vec<DiskPath>,
     /// Such disks that are dead: a new one is made in the place of each, if that is empty and mounted.

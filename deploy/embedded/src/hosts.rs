@@ -102,6 +102,9 @@ impl Hosts {
         let service = eggs_shuckle::Service::open(config).await?;
         let unusable = |why| StartError::Io { path: "dashboard".into(), error: std::io::Error::other(why) };
         service.dashboard().use_certificate(&self.more.certificate).map_err(unusable)?;
+        if let Some(endpoint) = &self.more.s3_endpoint {
+            service.dashboard().set_s3_endpoint(endpoint.clone());
+        }
         if host == 0 {
             service.dashboard().serve_links(&self.more.certificate).await.map_err(unusable)?;
         }

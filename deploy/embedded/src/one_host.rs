@@ -99,6 +99,9 @@ impl HostSettings {
         };
         shuckle.dashboard().use_certificate(&self.certificate).map_err(anyhow::Error::msg)?;
         shuckle.dashboard().serve_links(&self.certificate).await.map_err(anyhow::Error::msg)?;
+        if let Some((gateway, (host, _))) = gateway.as_ref().zip(parts.advertised.rsplit_once(':')) {
+            shuckle.dashboard().set_s3_endpoint(gateway.endpoint(host));
+        }
         let mut host = RunningHost::start(&parts, cluster, shuckle, listener).await?;
         tracing::info!(address = parts.advertised, %cluster, version = eggs_daemon::VERSION, "ready");
         systemd::ready();

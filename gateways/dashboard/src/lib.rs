@@ -78,6 +78,8 @@ struct Shared {
     registry: Box<dyn Registry>,
     secret: Secret,
     advertised: String,
+    /// Set only if this process runs a gateway: the cluster does not know where the others are.
+    s3_endpoint: OnceLock<String>,
     certificate: Arc<BrowserCertificate>,
     sessions: Sessions,
     passes: Passes,
@@ -95,6 +97,7 @@ impl Dashboard {
             registry: Box::new(registry),
             secret: secret.clone(),
             advertised: advertised.to_owned(),
+            s3_endpoint: OnceLock::new(),
             certificate: Arc::new(BrowserCertificate::own(directory.join(CERTIFICATE_FILE), advertised)),
             sessions: Sessions::new(),
             clients: Clients::new(secret, advertised, &passes),
@@ -112,6 +115,11 @@ impl Dashboard {
     /// For people: its files cannot be used.
     pub fn use_certificate(&self, args: &DashboardArgs) -> Result<(), String> {
         args.files().map_or(Ok(()), |(chain, key)| self.state.certificate.use_files(chain, key))
+    }
+
+    /// Shows this URL of an S3 gateway with new access keys. Only the first call counts.
+    pub fn set_s3_endpoint(&self, url: String) {
+        let _ = self.state.s3_endpoint.set(url);
     }
 
     /// Opens the port that serves only share links, if `args` name one. It knows no users, so no visitor can pass for the local one.

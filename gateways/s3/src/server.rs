@@ -127,6 +127,14 @@ impl Gateway {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
+    /// The URL for S3 clients. If the gateway listens on all addresses, it has `host`, under which others reach this machine.
+    pub fn endpoint(&self, host: &str) -> String {
+        match self.address.ip().is_unspecified() {
+            true => format!("{}://{host}:{}", self.scheme(), self.address.port()),
+            false => format!("{}://{}", self.scheme(), self.address),
+        }
+    }
+
     /// Serves until `stop`. `client` has a gateway's login or the cluster secret, and is only asked for
     /// access keys.
     pub fn serve(self, client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {

@@ -57,6 +57,9 @@ struct Root {
 #[serde(rename_all = "snake_case")]
 enum Verdict {
     Safe,
+    /// Nothing is wrong, but the cluster does not survive the loss of every host or device.
+    #[serde(rename = "safe")]
+    Readable,
     Attention,
     AtRisk,
     Lost,
@@ -94,6 +97,7 @@ async fn answer(State(state): State<Arc<Shared>>, who: Who) -> Result<Json<Value
     let problems = problems::cards(found, &map, last.root.as_ref().map_or(&[], |root| &root.began));
     let answer = json!({
         "state": verdict,
+        "is_redundant": verdict == Verdict::Safe,
         "headline": headline,
         "detail": detail,
         "can_lose": trouble.is_none().then(|| CanLose::from(Safety::of(&map))),
@@ -166,36 +170,36 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Ve
                 format!("all files are readable, and {can_lose}"),
             ),
             Ok(spare) => {
-                let (headline, detail) = all_readable(map, &safety, spare, can_lose);
-                (if has_problems { Verdict::Attention } else { Verdict::Safe }, headline.to_owned(), detail)
+                let (verdict, headline, detail) = all_readable(map, &safety, spare, can_lose);
+                (if has_problems { Verdict::Attention } else { verdict }, headline.to_owned(), detail)
             }
         }
     };
     (verdict, sentence(&headline), sentence(&detail))
 }
 
-/// The two sentences for a cluster that has a disk to spare, or no blocks.
+/// The verdict and its two sentences for a cluster that has a disk to spare, or no blocks.
 fn all_readable(
     map: &ClusterMapReply,
     safety: &Safety,
     spare: Spare,
     can_lose: String,
-) -> (&'static str, String) {
+) -> (Verdict, &'static str, String) {
     let devices = safety.devices.as_ref();
     let outcome = devices.and_then(Devices::outcome);
     if devices.is_some_and(|devices| devices.has_everything) {
-        return ("all files are readable, on one device", outcome.unwrap_or(can_lose));
+        return (Verdict::Readable, "all files are readable, on one device", outcome.unwrap_or(can_lose));
     }
     if spare.hosts > 0
         && devices.is_some_and(|devices| devices.spare != Some(0) && devices.metadata_spare > 0)
     {
-        return ("all files are safe", can_lose);
+        return (Verdict::Safe, "all files are safe", can_lose);
     }
     let with_metadata = BTreeSet::from_iter(map.stores.iter().map(|store| &store.host));
     let with_blocks = BTreeSet::from_iter(map.block_services.iter().map(away::host));
     let is_one_host = map.replicas <= 1 && with_metadata.len() <= 1 && with_blocks.len() <= 1;
     if !is_one_host || safety.shared_devices().is_some() {
-        return ("all files are readable", can_lose);
+        return (Verdict::Readable, "all files are readable", can_lose);
     }
     let names =
         outcome.unwrap_or_else(|| "names and directories are on one disk only, so keep a backup".to_owned());
@@ -203,7 +207,7 @@ fn all_readable(
         Some(disks) => format!("contents survive the loss of any {disks}; {names}"),
         None => names,
     };
-    ("all files are readable, on one host", detail)
+    (Verdict::Readable, "all files are readable, on one host", detail)
 }
 
 /// The disks and buckets that were not emptied, so files may need them.
@@ -292,7 +296,8 @@ mod tests {
         assert_eq!(judge(&map, None, &[]).1, "All files are readable.");
         map.block_services.iter_mut().for_each(|disk| disk.device = 1);
         let (verdict, headline, detail) = judge(&map, None, &[]);
-        assert_eq!((verdict, &*headline), (Verdict::Safe, "All files are readable, on one device."));
+        assert_eq!((verdict, &*headline), (Verdict::Readable, "All files are readable, on one device."));
+        assert_eq!(json!(verdict), "safe", "as in 0.4.0");
         assert!(detail.starts_with("All 12 disks and the metadata are on one device"), "{detail}");
     }
 

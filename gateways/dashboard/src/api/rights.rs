@@ -1,6 +1,9 @@
 //! Grants and access keys. The registry decides whose a caller may see and change.
 
+use std::sync::Arc;
+
 use axum::Json;
+use axum::extract::State;
 use axum::routing::get;
 use eggs_client::{AccessKey, NewAccessKey};
 use eggs_proto::access::Role;
@@ -11,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::users::TypedRole;
 use super::{DONE, Done, Input, Params, Routes};
+use crate::Shared;
 use crate::caller::Caller;
 use crate::error::{Code, Result};
 use crate::text::{Inode, Instant, Name, Path};
@@ -122,14 +126,18 @@ async fn keys(caller: Caller) -> Result<Json<Value>> {
     Ok(Json(json!({ "keys": Value::from_iter(keys.into_iter().map(json)) })))
 }
 
-async fn add_key(caller: Caller, Input(new): Input<NewKey>) -> Result<Json<Value>> {
+async fn add_key(
+    State(state): State<Arc<Shared>>,
+    caller: Caller,
+    Input(new): Input<NewKey>,
+) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Reader, "making an access key")?;
     let user =
         new.user.as_deref().or(caller.who.name()).ok_or_else(|| Code::Invalid.with("`user` is needed"))?;
     let settings = NewAccessKey::default().root(&new.root.0).owner(new.uid, new.gid).read_only(new.read_only);
     let settings = settings.umask(new.umask.unwrap_or(eggs_proto::properties::USUAL_UMASK));
     let (key, secret) = caller.client.add_access_key(user, &settings).await?;
-    Ok(Json(json!({ "id": key.id, "secret": secret })))
+    Ok(Json(json!({ "id": key.id, "secret": secret, "endpoint": state.s3_endpoint.get() })))
 }
 
 async fn remove_key(caller: Caller, Params(old): Params<OldKey>) -> Result<Json<Done>> {

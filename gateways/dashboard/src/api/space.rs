@@ -4,19 +4,20 @@ use std::cmp::Reverse;
 
 use axum::Json;
 use axum::routing::get;
-use eggs_client::{Census, ChildUsage, Quota, Usage};
+use eggs_client::{Census, ChildUsage, Limits, Quota, Usage};
 use eggs_proto::Time;
 use eggs_proto::access::Role;
+use eggs_proto::limits::PARITY_BLOCKS_MAX;
 use eggs_shuckle_core::repairs;
 use eggs_trees::path::escape;
 use eggs_trees::{ClusterPath, Trees};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use super::surveys::Survey;
 use super::{DONE, Done, Input, Params, Routes};
 use crate::caller::{Caller, Login};
-use crate::error::Result;
+use crate::error::{Code, Result};
 use crate::text::{Instant, Name, Path};
 
 const CHILDREN: usize = 100;
@@ -42,6 +43,35 @@ struct NewQuota {
     path: Path,
     bytes: Option<u64>,
     files: Option<u64>,
+    #[serde(default)]
+    limit_history_bytes: Change<u64>,
+    #[serde(default)]
+    min_parity: Change<u32>,
+    #[serde(default)]
+    removes_history: bool,
+}
+
+/// A limit that stays as it is if a request leaves it out, as those of 0.4.0 do. Null is no limit.
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Change<T> {
+    #[default]
+    Stays,
+    To(Option<T>),
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Change<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Change<T>, D::Error> {
+        Option::deserialize(from).map(Change::To)
+    }
+}
+
+impl<T> Change<T> {
+    fn applied_to(self, limit: Option<T>) -> Option<T> {
+        match self {
+            Change::Stays => limit,
+            Change::To(new) => new,
+        }
+    }
 }
 
 async fn space(
@@ -95,6 +125,8 @@ fn json_usage(path: ClusterPath, usage: Usage, is_deleted: bool, freed_by: Optio
         "snapshot_bytes": usage.snapshot_bytes,
         "next_freed_at": freed_by.map(Instant),
         "quota": (usage.quota != Quota::default()).then(|| json!({ "bytes": bytes, "files": files })),
+        "limit_history_bytes": usage.limits.history_bytes,
+        "min_parity": usage.limits.parity_min,
     })
 }
 
@@ -111,21 +143,56 @@ async fn quotas(caller: Caller, _survey: Survey, Params(query): Params<QuotasQue
     Ok(Json(json!({ "quotas": Value::from_iter(quotas) })))
 }
 
-async fn set_quota(
-    caller: Caller,
-    Input(NewQuota { path: Path(path), bytes, files }): Input<NewQuota>,
-) -> Result<Json<Done>> {
+async fn set_quota(caller: Caller, Input(new): Input<NewQuota>) -> Result<Json<Done>> {
     // An open cluster lets anybody set quotas.
     if caller.who.login != Login::None {
         caller.who.need(Role::Admin, "setting a quota")?;
     }
     let client = &caller.client;
-    client.set_quota(client.directory(&path).await?.inode(), Quota { bytes, files }).await?;
-    let limits = [bytes.map(repairs::bytes), files.map(|files| repairs::count(files, "file", "files"))];
+    let path = &new.path.0;
+    let directory = client.directory(path).await?;
+    let inode = directory.inode();
+    let nearest = eggs_proto::totals::quotas(directory.policies()).first();
+    let own =
+        Limits::from_wire(nearest.filter(|quota| quota.directory == inode.0).copied().unwrap_or_default());
+    let mut set = own;
+    (set.bytes, set.files) = (new.bytes, new.files);
+    set.history_bytes = new.limit_history_bytes.applied_to(own.history_bytes);
+    set.parity_min = new.min_parity.applied_to(own.parity_min);
+    if set.parity_min > Some(PARITY_BLOCKS_MAX) {
+        return Err(Code::Invalid.with(format!("the parity is at most {PARITY_BLOCKS_MAX}")));
+    }
+    if let Some(limit) =
+        set.history_bytes.filter(|_| set.history_bytes != own.history_bytes && !new.removes_history)
+    {
+        check_history_fits(&caller, path, limit).await?;
+    }
+    if (set.history_bytes, set.parity_min) == (own.history_bytes, own.parity_min) {
+        client.set_quota(inode, Quota { bytes: set.bytes, files: set.files }).await?;
+    } else {
+        client.set_limits(inode, set).await?;
+    }
+    let limits = [
+        set.bytes.map(repairs::bytes),
+        set.files.map(|files| repairs::count(files, "file", "files")),
+        set.history_bytes.map(|bytes| format!("{} of history", repairs::bytes(bytes))),
+        set.parity_min.map(|parity| format!("a parity of at least {parity}")),
+    ];
     let object = match Vec::from_iter(limits.into_iter().flatten()).join(", ") {
         limits if limits.is_empty() => format!("{path}, removed"),
         limits => format!("{path} to {limits}"),
     };
     client.note_unless_recorded("set_quota", &object).await;
     Ok(DONE)
+}
+
+/// A slip of the finger must not destroy history.
+async fn check_history_fits(caller: &Caller, path: &ClusterPath, limit: u64) -> Result<()> {
+    let past_bytes = Trees::new(&caller.client).usage(path).await?.usage.past_bytes;
+    if past_bytes <= limit {
+        return Ok(());
+    }
+    let removed = repairs::bytes(past_bytes - limit);
+    Err(Code::Refused
+        .with(format!("this limit permanently removes up to {removed} of history, so it must be confirmed")))
 }

@@ -220,6 +220,20 @@ fn space_shows_the_past_and_quotas_and_the_past_names_the_visitor() {
         ann.send("PUT", "/files/content?path=/kept/large", Some(&[0; 100])).json(507)["code"],
         "quota"
     );
+
+    let mut limits =
+        json!({ "path": "/kept", "bytes": 50, "files": null, "limit_history_bytes": 99, "min_parity": 1 });
+    ann.send_json("PUT", "/quota", &limits).json(409);
+    limits["removes_history"] = true.into();
+    ann.send_json("PUT", "/quota", &limits).ok();
+    let limits_after = |request: Value| {
+        ann.send_json("PUT", "/quota", &request).ok();
+        let usage = &ann.get("/space?path=/kept").ok()["directory"];
+        json!([usage["limit_history_bytes"], usage["min_parity"]])
+    };
+    assert_eq!(limits_after(json!({ "path": "/kept", "bytes": null, "files": null })), json!([99, 1]));
+    let without_parity = json!({ "path": "/kept", "bytes": null, "files": null, "min_parity": null });
+    assert_eq!(limits_after(without_parity), json!([99, null]));
     up.stop();
 }
 
