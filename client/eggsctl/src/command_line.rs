@@ -38,7 +38,8 @@ pub struct Cli {
 }
 
 /// Parses the arguments, and exits after help or wrong usage. `mount` and `up` also take settings from a file and from variables.
-pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, ConfigError> {
+/// An error in those comes with the name of its command.
+pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, (&'static str, ConfigError)> {
     let cli = short_help::try_parse(&arguments).unwrap_or_else(|error| error.exit());
     let (name, prefix) = match &cli.command {
         Command::Mount(mount) if mount.is_typed() => ("mount", "EGGS_MOUNT_"),
@@ -51,7 +52,8 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, ConfigError> {
     if let (Some(command), Some(given), Some(at)) =
         (all.find_subcommand(name), given.subcommand_matches(name), at)
     {
-        let more = config::as_arguments(command, given, prefix, &|name| std::env::var_os(name))?;
+        let more = config::as_arguments(command, given, prefix, &|name| std::env::var_os(name));
+        let more = more.map_err(|error| (name, error))?;
         arguments.splice(at + 2..at + 2, more);
     }
     let given = all.get_matches_from(arguments);
@@ -214,6 +216,12 @@ mod tests {
             assert_eq!(find("rm"), find("remove"), "{group}");
             groups.extend(group.get_subcommands());
         }
+    }
+
+    #[test]
+    fn a_broken_file_of_settings_is_reported_by_its_command() {
+        let arguments = ["eggsctl", "up", "--config", "/dev/null/none"].map(OsString::from);
+        assert_eq!(parse(arguments.to_vec()).unwrap_err().0, "up");
     }
 
     fn code(arguments: &[&str]) -> i32 {
@@ -413,6 +421,11 @@ mod tests {
             &["sync", "eggs:/b", "a", "--checksum", "--bwlimit", "10M", "--json"],
             &["ls", "--at", "10min", "/a"],
             &["stat", "--at", "yesterday 18:00", "/a"],
+            &["cat", "--offset", "1M", "--length", "4K", "/a"],
+            &["why", "--offset", "1M", "--length", "4K", "/a"],
+            &["bench", "--files", "10k"],
+            &["quota", "set", "/a", "--files", "1M", "--bytes", "unlimited"],
+            &["user", "set", "ann", "--expires", "2200-06-30"],
             &["cat", "--at", "2026-12-01", "/a"],
             &["get", "--at", "2h30m", "-r", "/a", "b"],
             &["cp", "--at", "monday", "/a", "/a"],

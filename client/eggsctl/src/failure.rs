@@ -13,6 +13,8 @@ use eggs_trees::moment::CreatedLater;
 use eggs_trees::{ClusterPath, ErrorKind, Failed, Hint, posix_words, times};
 use parking_lot::Mutex;
 
+use crate::in_mount::InMount;
+
 /// Everything went as asked.
 pub const DONE: u8 = 0;
 /// The cluster, the local system or a check said no.
@@ -154,7 +156,9 @@ impl From<eggs_trees::Error> for Failure {
         {
             return Failure::refused("", words);
         }
-        let reason = match error.hint().and_then(advice) {
+        let missing = Some(error.subject()).filter(|_| error.refusal() == Some(Refusal::NotFound));
+        let in_mount = missing.and_then(|path| InMount::find(path.as_bytes())).map(|found| found.advice());
+        let reason = match in_mount.as_deref().or_else(|| error.hint().and_then(advice)) {
             Some(advice) => format!("{}; {advice}", error.reason()),
             None => error.reason().to_owned(),
         };

@@ -17,6 +17,7 @@ mod differences;
 mod exposure;
 mod failure;
 mod global;
+mod in_mount;
 mod interrupt;
 mod locked_command;
 mod logs;
@@ -31,6 +32,7 @@ mod progress;
 mod prompt;
 mod restoring;
 mod roles;
+mod s3_note;
 mod spans;
 mod stderr;
 mod tables;
@@ -63,7 +65,7 @@ fn main() -> ExitCode {
     };
     let Cli { global, command } = match command_line::parse(arguments) {
         Ok(cli) => cli,
-        Err(error) => return report(&Failure::Usage(error.to_string()), "mount").into(),
+        Err((name, error)) => return report(&Failure::Usage(error.to_string()), name).into(),
     };
     let name = command.name();
     match logs::check() {

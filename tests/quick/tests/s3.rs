@@ -13,6 +13,7 @@ fn a_tree_goes_through_the_gateway_and_comes_back() {
     let up = Up::start_with(&folder.path().join("data"), &["--closed", &format!("--s3={gateway}")]);
     runtime().block_on(async { until_upgraded(&up.client().await).await });
     let key = up.ctl().run("s3 key add --json ann --role writer".split(' ')).code(0).json();
+    assert_eq!(key["endpoint"], format!("http://{gateway}"));
     let ctl = up.ctl().in_folder(folder.path()).with_variables(&[
         ("AWS_ACCESS_KEY_ID", key["access_key_id"].as_str().unwrap().to_owned()),
         ("AWS_SECRET_ACCESS_KEY", key["secret_access_key"].as_str().unwrap().to_owned()),

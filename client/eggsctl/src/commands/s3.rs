@@ -13,8 +13,9 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{extend, json_time, table};
 use crate::roles::TypedRole;
 use crate::roles::state;
+use crate::s3_note;
 
-/// That of `eggsctl up --s3`. The cluster does not know where its gateways are.
+/// The default of `eggsctl up --s3`. The cluster does not know where its gateways are.
 const ENDPOINT: &str = "http://127.0.0.1:9000";
 
 /// Manage access through S3
@@ -77,9 +78,8 @@ struct KeyAdd {
     /// The permission bits that new files and directories do not get, octal. A file that is replaced keeps its own
     #[arg(long, value_name = "MASK", default_value = "022", value_parser = umask)]
     umask: u32,
-    /// The address of the gateway, for the profile
-    #[arg(long, value_name = "URL", default_value = ENDPOINT)]
-    endpoint: String,
+    #[arg(long, value_name = "URL", help = format!("The address of the gateway, for the profile [default: that of a cluster on this machine, else {ENDPOINT}]"))]
+    endpoint: Option<String>,
     /// The name of the profile [default: USER; for a further key, USER and the start of the key's id]
     #[arg(long, value_name = "NAME", value_parser = profile_name)]
     profile: Option<String>,
@@ -141,11 +141,15 @@ impl KeyAdd {
             .owner(uid, gid)
             .umask(self.umask)
             .read_only(self.read_only);
+        let endpoint = match &self.endpoint {
+            Some(typed) => Some(typed.clone()),
+            None => endpoint_of_up(client).await,
+        };
         let is_first = client.access_keys(Some(user.as_str())).await.about(user)?.is_empty();
         let (key, secret) = client.add_access_key(user, &new).await.about(user)?;
         if self.json.json {
             let mut document = document(&key, Some(true));
-            extend(&mut document, json!({ "secret_access_key": secret }));
+            extend(&mut document, json!({ "secret_access_key": secret, "endpoint": endpoint }));
             return out.json(&document);
         }
         // The AWS tools refuse the whole file if two profiles have the same name.
@@ -164,13 +168,13 @@ impl KeyAdd {
         out.line(format_args!(
             "[profile {profile}]\naws_access_key_id = {}\naws_secret_access_key = {secret}\nendpoint_url = {}\nregion = us-east-1\n\
              s3 =\n  signature_version = s3v4\n  addressing_style = path",
-            key.id, self.endpoint
+            key.id, endpoint.as_deref().unwrap_or(ENDPOINT)
         ))?;
         out.flush()?;
         out.remark(format_args!(
             "put this into ~/.aws/config, in place of any profile of this name, and set AWS_PROFILE={profile}; the secret cannot be printed again"
         ));
-        if self.endpoint == ENDPOINT {
+        if endpoint.is_none() {
             out.remark(
                 "endpoint_url is the default of `eggsctl up --s3`: change it if your gateway is elsewhere",
             );
@@ -232,6 +236,12 @@ impl KeyAdd {
         }
         Ok(None)
     }
+}
+
+/// The gateway that `up` has last run for this cluster, if its data directory is on this machine.
+async fn endpoint_of_up(client: &Client) -> Option<String> {
+    let map = client.cluster_map().await.ok()?;
+    s3_note::endpoint(&eggs_embedded::data_of(client.cluster_id(), &map)?)
 }
 
 impl KeyList {

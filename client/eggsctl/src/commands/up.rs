@@ -26,7 +26,7 @@ use crate::build;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
-use crate::logs;
+use crate::{logs, s3_note};
 
 /// How often a start says how many shards are left to check.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -169,8 +169,10 @@ impl Up {
         eggs_daemon::watchdog::feed();
         let gateway =
             Gateway::bind_if(self.s3, &self.gateway).await.map_err(|error| Failure::refused("", error))?;
+        let host = self.advertise.as_ref().map_or("127.0.0.1", |(host, _)| host.as_str());
+        let endpoint = gateway.as_ref().map(|gateway| gateway.endpoint(host));
         let mut cluster = tokio::select! {
-            cluster = self.start(&data) => cluster?,
+            cluster = self.start(&data, endpoint.clone()) => cluster?,
             // It ends as in a crash. Nothing has been acknowledged yet.
             () = stop.cancelled() => return Err(interrupted(&data)),
         };
@@ -178,7 +180,7 @@ impl Up {
         held.go_on_in(&log).about(data.display())?;
         let pid_file = PidFile::create(&data).about(data.display())?;
         warn_of_disks(&cluster);
-        note_s3(&data, self.s3);
+        note_s3(&data, self.s3.zip(endpoint));
         let s3 = gateway
             .as_ref()
             .map(|gateway| format!("{}://{}/", gateway.scheme(), reachable(gateway.address())));
@@ -234,7 +236,7 @@ impl Up {
         ended
     }
 
-    async fn start(&self, data: &Path) -> Outcome<Cluster> {
+    async fn start(&self, data: &Path, s3_endpoint: Option<String>) -> Outcome<Cluster> {
         let config = Config {
             data: data.to_owned(),
             listen: self.listen,
@@ -246,6 +248,7 @@ impl Up {
         let mut more = eggs_embedded::More::default();
         (more.closed, more.advertise) = (self.closed, self.advertise.clone());
         more.certificate = self.certificate.clone();
+        more.s3_endpoint = s3_endpoint;
         more.replaced = self.replaced.clone();
         more.metadata_memory = self.memory.metadata_memory;
         more.index = self.index;
@@ -378,20 +381,14 @@ fn warn_of_disks(cluster: &Cluster) {
 
 /// Records that this start serves S3, or warns if only an earlier one did. The address alone must not start a gateway, which would lack its
 /// certificate and its other settings.
-fn note_s3(data: &Path, s3: Option<SocketAddr>) {
-    let note = data.join("s3-address");
-    let earlier = std::fs::read_to_string(&note).ok().and_then(|text| text.trim().parse::<SocketAddr>().ok());
-    match (s3, earlier) {
-        (Some(address), _) if s3 != earlier => {
-            if let Err(error) = std::fs::write(&note, format!("{address}\n")) {
-                tracing::warn!(%error, file = %note.display(), "cannot note the address of S3");
-            }
-        }
-        (None, Some(address)) => eprintln!(
+fn note_s3(data: &Path, s3: Option<(SocketAddr, String)>) {
+    if let Some((typed, endpoint)) = s3 {
+        s3_note::write(data, typed, &endpoint);
+    } else if let Some(address) = s3_note::typed(data) {
+        eprintln!(
             "eggsctl: up: S3 is off, but an earlier start had --s3 {address}: give that at every start, or delete {} to end this warning",
-            note.display()
-        ),
-        _ => {}
+            s3_note::path(data).display()
+        );
     }
 }
 

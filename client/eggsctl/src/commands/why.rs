@@ -7,12 +7,13 @@ use clap::Args;
 use eggs_client::{Client, Explanation, FetchEnd, FetchTold, Hop, Piece, Span};
 use eggs_proto::Time;
 use eggs_proto::policy::{class_name, layout_name as layout};
-use eggs_trees::{About, ClusterPath, Disks, glob, rebuilt_blocks};
+use eggs_trees::{About, ClusterPath, Disks, glob, rebuilt_blocks, sizes};
 use serde_json::{Value, json};
 
 use crate::args::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
+use crate::in_mount::InMount;
 use crate::output::{Out, count, extend, json_crc, size, with_path};
 use crate::spans::{disk_message, json_block, json_piece, json_span, piece_line};
 
@@ -28,14 +29,14 @@ use crate::spans::{disk_message, json_block, json_piece, json_span, piece_line};
 )]
 pub struct Why {
     /// Where to begin
-    #[arg(long, value_name = "BYTES", default_value_t = 0)]
+    #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = sizes::typed)]
     offset: u64,
     /// How much to read [default: to the end]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = sizes::typed)]
     length: Option<u64>,
     #[command(flatten)]
     json: JsonFlag,
-    /// The file; with --json a pattern gives an array
+    /// The file, by its path in the cluster or in a mount of it; with --json a pattern gives an array
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
@@ -43,9 +44,10 @@ pub struct Why {
 impl Why {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let paths = glob::expand(&client.at(Time::ZERO), std::slice::from_ref(&self.path)).await?;
+        let typed = self.in_cluster(client).await;
+        let paths = glob::expand(&client.at(Time::ZERO), std::slice::from_ref(&typed)).await?;
         // Even with a single match.
-        let is_pattern = paths != [self.path.clone()];
+        let is_pattern = paths != [typed];
         let out = &context.out;
         for path in &paths {
             out.note(self.explain(client, path, is_pattern, out).await)?;
@@ -54,6 +56,18 @@ impl Why {
             out.json_end()?;
         }
         Ok(())
+    }
+
+    /// A path that the cluster lacks may be one in a mount of it.
+    async fn in_cluster(&self, client: &Client) -> ClusterPath {
+        let mounted =
+            InMount::find(self.path.as_bytes()).filter(|found| found.is_of(&client.options().shuckle));
+        match mounted {
+            Some(found) if client.resolve(&self.path).await.is_err_and(|error| error.is_not_found()) => {
+                found.path
+            }
+            _ => self.path.clone(),
+        }
     }
 
     async fn explain(&self, client: &Client, path: &ClusterPath, is_pattern: bool, out: &Out) -> Outcome {

@@ -1,0 +1,81 @@
+//! Paths in mounts. Commands take paths of the cluster, but people also type those under which their other programs see the files.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use eggs_mount::{Mounted, split_source};
+use eggs_trees::ClusterPath;
+
+/// What a local path stands for.
+#[derive(Debug)]
+pub struct InMount {
+    pub path: ClusterPath,
+    mountpoint: PathBuf,
+    /// Those that the mount was given for its cluster.
+    addresses: Vec<String>,
+}
+
+impl InMount {
+    /// Reads only the table of mounts, so a mount that hangs does not stop it.
+    pub fn find(local: &[u8]) -> Option<InMount> {
+        let local = Path::new(OsStr::from_bytes(local));
+        let mounted =
+            Mounted::over(local).ok()?.filter(|mounted| mounted.is_ours() && !mounted.is_guard())?;
+        InMount::of(local, &mounted.mountpoint, &mounted.source, &mounted.root)
+    }
+
+    /// `root` is `/` except in a bind mount. `None` if the path is the same in the cluster.
+    fn of(local: &Path, mountpoint: &Path, source: &str, root: &Path) -> Option<InMount> {
+        let (addresses, top) = split_source(source.as_bytes());
+        let below = local.strip_prefix(mountpoint).ok()?;
+        let mut path = PathBuf::from(OsStr::from_bytes(top));
+        path.extend(root.strip_prefix("/").ok()?.iter().chain(below));
+        if path == local {
+            return None;
+        }
+        let addresses = String::from_utf8_lossy(addresses.unwrap_or_default());
+        Some(InMount {
+            path: ClusterPath::typed(path.as_os_str()).ok()?,
+            mountpoint: mountpoint.to_owned(),
+            addresses: addresses.split(',').map(str::to_owned).collect(),
+        })
+    }
+
+    /// Whether the mount is of the cluster with these addresses.
+    pub fn is_of(&self, shuckle: &[String]) -> bool {
+        self.addresses.iter().any(|address| shuckle.contains(address))
+    }
+
+    pub fn advice(&self) -> String {
+        format!(
+            "that is in the mount {}, and its path in the cluster is {}",
+            self.mountpoint.display(),
+            self.path
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_in_a_mount_has_one_in_the_cluster() {
+        let of =
+            |local, source, root| InMount::of(Path::new(local), Path::new("/mnt"), source, Path::new(root));
+        for (local, source, root, path) in [
+            ("/mnt/a/f", "h:1:/", "/", "/a/f"),
+            ("/mnt", "h:1:/team", "/", "/team"),
+            ("/mnt/f", "g:1,h:1:/team", "/bound", "/team/bound/f"),
+        ] {
+            let found = of(local, source, root).unwrap();
+            assert_eq!(
+                found.advice(),
+                format!("that is in the mount /mnt, and its path in the cluster is {path}")
+            );
+            assert!(found.is_of(&["h:1".to_owned()]) && !found.is_of(&["h:2".to_owned()]));
+        }
+        assert!(of("/mnt/f", "h:1:/mnt", "/").is_none());
+    }
+}
