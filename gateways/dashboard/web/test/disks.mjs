@@ -32,6 +32,8 @@ await run(browser, faults, {
     await until(async () => assert.equal((await api(page, "/cluster")).total.blocks, 18));
     assert.equal((await answered(/^safe$/)).headline, "All files are readable, on one device.");
     assert.equal(await page.locator(".bay.good").count(), 7);
+    assert.deepEqual(await page.locator(".bay").allInnerTexts(), ["00", "01", "02", "03", "04", "05", "06"]);
+    assert.equal(await page.locator(".answer.plain .icon-info").count(), 1, "one device gets no green tick");
     await until(async () => assert.equal(await page.locator('[aria-label="Places of backups"] tbody tr').count(), 3));
   },
 
@@ -129,6 +131,11 @@ await run(browser, faults, {
       .getByRole("row", { name: /is lost/ })
       .first()
       .waitFor();
+    await page.getByRole("searchbox").fill("IS LOST");
+    await until(async () => {
+      const rows = await card("Events").locator("tbody tr").allInnerTexts();
+      assert(rows.length > 0 && rows.every((row) => row.includes("is lost")), rows.join("\n"));
+    });
     await assertAccessible(page);
     await page.getByRole("link", { name: "Audit log" }).click();
     await card("Audit log")

@@ -194,9 +194,14 @@ await run(browser, faults, {
     });
     await button("Set quota").click();
     await dialog.getByLabel("Size").fill("2");
+    await dialog.getByLabel("History").fill("0");
+    await dialog.getByLabel(/^Permanently remove/).waitFor();
+    await dialog.getByLabel("History").fill("1");
+    await dialog.getByLabel("Least parity").fill("1");
     await button("Save", dialog).click();
     await until(async () => assert.equal(await figure(page, "Quota"), "2.0 GiB"));
-    assert.equal((await api(page, "/space?path=/docs")).directory.quota.bytes, 2 * 1024 ** 3);
+    const { quota, limit_history_bytes, min_parity } = (await api(page, "/space?path=/docs")).directory;
+    assert.deepEqual([quota.bytes, limit_history_bytes, min_parity], [2 * 1024 ** 3, 1024 ** 3, 1]);
     await open(page, "#/space");
     await page.getByText(/ live data:\s0 % of 2\.0 GiB/).waitFor();
     await assertAccessible(page);

@@ -88,6 +88,7 @@ await run(browser, faults, {
     await page.waitForURL(`**/#/files?path=${HOME}`);
     await shows("protocols", "results", HOSTILE, "abstract.md", "cells.tiff", "draft.txt");
     assert.equal(await page.locator(".counts").innerText(), "2 directories and 4 files");
+    await row("protocols").locator(".size", { hasText: "22 B" }).waitFor();
     await page.locator(".meter", { hasText: /KiB of 1\.0 GiB/ }).waitFor();
     assert.deepEqual(await page.locator("header nav a").allInnerTexts(), ["Files", "Space", "Access"]);
     assert((await page.locator(".rows").boundingBox()).height > page.viewportSize().height / 2);
@@ -222,8 +223,9 @@ await run(browser, faults, {
     await button("Make a key").click();
     await button("Make key").click();
     await dialog.getByText(/^[0-9a-f]{40}$/).waitFor();
+    await dialog.getByText("The directories in /. So /a/b.txt is s3://a/b.txt.").waitFor();
     await button("Close").click();
-    await page.getByRole("table", { name: "Access keys" }).getByText(HOME).waitFor();
+    await page.getByRole("table", { name: "Access keys" }).getByText("/", { exact: true }).waitFor();
     await button("Grant a directory").click();
     await dialog.getByLabel("User").fill("leo");
     await dialog.getByLabel("Directory").fill(`${HOME}/protocols`);

@@ -3,20 +3,19 @@
 import { useGet } from "../api/load";
 import type { Reply } from "../api/types";
 import { AccessKeys, Grants } from "../records/rights";
-import { useCan, useIsLimited } from "../shell/session";
+import { useCan } from "../shell/session";
 import { Await } from "../ui/states";
 import { ShareLinks } from "./links";
 
 function OwnRights() {
   const can = useCan();
-  const isLimited = useIsLimited();
-  // The dialogs begin with one of these directories, so their buttons wait for them.
+  // The dialogs offer these directories, so their buttons wait for them.
   const cards = ({ grants }: Reply<"/grants">) => {
     const own = grants.filter((grant) => grant.found !== false);
     return (
       <>
         {can.grant && <Grants directories={own.filter((grant) => grant.role === "admin").map((grant) => grant.path)} />}
-        {can.keys && <AccessKeys directories={(isLimited ? [] : ["/"]).concat(own.map((grant) => grant.path))} />}
+        {can.keys && <AccessKeys directories={own.map((grant) => grant.path)} />}
       </>
     );
   };

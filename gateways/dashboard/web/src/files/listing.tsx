@@ -3,7 +3,7 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLoad } from "../api/load";
-import { failure } from "../api/request";
+import { failure, get } from "../api/request";
 import type { Entry } from "../api/types";
 import type { Params } from "../route";
 import { useCan } from "../shell/session";
@@ -26,6 +26,8 @@ const FIRST_PAGE = 200;
 /** After a change or at another instant, the list loads pages again to keep its place, but only this far. Nor are more selected at once. */
 const ROWS_KEPT_MAX = 10_000;
 const REFRESH_MS = 3 * SECOND;
+/** Totals cost the cluster more than a listing. */
+const TOTALS_REFRESH_MS = 30 * SECOND;
 
 interface Props {
   query: Query;
@@ -51,12 +53,14 @@ function Fate({ entry }: { entry: Entry }) {
 interface RowProps extends Omit<Props, "query"> {
   entry: Entry;
   index: number;
+  /** That of a file, or of all files below a directory. */
+  size?: number;
   total: number;
   selection: Selection;
 }
 
-function Row({ entry, index, total, open, here, restore, selection }: RowProps) {
-  const { name, path, kind, size, deleted, died_at, at } = entry;
+function Row({ entry, index, size, total, open, here, restore, selection }: RowProps) {
+  const { name, path, kind, deleted, died_at, at } = entry;
   const isDirectory = kind === "directory";
   const href = isDirectory ? here({ path, open: undefined, ...(deleted && { at: at ?? undefined }) }) : here({ open: path });
   const isSelected = selection.has(entry);
@@ -94,7 +98,7 @@ function Row({ entry, index, total, open, here, restore, selection }: RowProps) 
       <span class="fate">
         <Fate entry={entry} />
       </span>
-      <span class="size">{size !== null && bytes(size)}</span>
+      <span class="size">{size !== undefined && bytes(size)}</span>
       <span class="act">
         {useCan().write && died_at && !entry.moved && !entry.restored && (
           <RestoreButton path={path} at={at} isTaken={entry.replaced} restore={restore} />
@@ -125,6 +129,17 @@ function usePages(first: Page, wanted: number) {
   return { entries, next, trouble, isLoading: wantsMore, retry: () => setMore({ ...pages, trouble: "" }) };
 }
 
+/** Gives the size of an entry. The cluster has the totals of directories only for the present, and a list does without them if they fail. */
+function useSizes({ path, at }: Query, entries: Entry[]) {
+  const directories = at ? 0 : entries.filter((entry) => entry.kind === "directory" && !entry.deleted).length;
+  const load = async () => {
+    const children = directories > 0 ? (await get("/space", { path, limit: PAGE_MAX })).children : [];
+    return new Map(children.filter((child) => !child.deleted).map((child) => [child.path, child.bytes]));
+  };
+  const totals = useLoad(`${directories > 0} ${path}`, load, TOTALS_REFRESH_MS).data;
+  return (entry: Entry) => entry.size ?? (at || entry.deleted ? undefined : totals?.get(entry.path));
+}
+
 function kinds(all: number, directories: number) {
   const files = all - directories;
   return joined([directories && counted(directories, "directory", "directories"), files && counted(files, "file")], " and ");
@@ -149,6 +164,7 @@ function Rows({ first, children, ...props }: Props & { first: Page }) {
   const [top, setTop] = useState(0);
   const [wantsAll, setWantsAll] = useState(false);
   const { entries, next, trouble, isLoading, retry } = usePages(first, wantsAll ? ROWS_KEPT_MAX : top + 3 * ROWS_DRAWN);
+  const sizeOf = useSizes(query, entries);
   const selection = useSelection(entries, query, next === null, props.act);
   useEffect(() => {
     if (!wantsAll || isLoading) return;
@@ -174,7 +190,7 @@ function Rows({ first, children, ...props }: Props & { first: Page }) {
       <div class="rows" ref={list} onScroll={(event) => setTop(Math.floor(event.currentTarget.scrollTop / ROW_HEIGHT))}>
         <ul aria-label="Names" style={{ height: Math.max(entries.length, rowsMin) * ROW_HEIGHT, paddingTop: start * ROW_HEIGHT }}>
           {entries.slice(start, start + ROWS_DRAWN).map((entry, i) => (
-            <Row key={entry.path} entry={entry} index={start + i} total={total} selection={selection} {...props} />
+            <Row key={entry.path} entry={entry} index={start + i} size={sizeOf(entry)} total={total} selection={selection} {...props} />
           ))}
         </ul>
       </div>

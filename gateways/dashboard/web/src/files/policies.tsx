@@ -29,9 +29,9 @@ const LIFETIMES: Field[] = [
   ["object-lock", "Object lock", "on, or a time for all uploads"],
 ];
 const STORAGE: Field[] = [
-  ["span", "Redundancy by size", "As in 64K:mirror3,64M:4+2"],
+  ["span", "Redundancy by size", "As in 4+2 or 64K:mirror3,64M:4+2"],
   ["block", "Kind of disks", "As in 1M:FLASH,HDD"],
-  ["stripe", "Smallest read", "As in 256K"],
+  ["stripe", "Size of cells", "As in 256K"],
 ];
 
 const ownText = (policy?: Policy) => (policy?.own ? policy.text : "");

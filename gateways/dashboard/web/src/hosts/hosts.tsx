@@ -54,10 +54,24 @@ function diskCount(disks: Disk[]): string {
   return joined([counted(disks.length - removed, "disk"), removed > 0 && `${count(removed)} removed`]);
 }
 
+/** A longer label loses its end. */
+const LABEL_LETTERS_MAX = 10;
+
+/** What tells the disks of a host apart: their paths without the directories that all have at the start and at the end. */
+function bayLabels(disks: Disk[]): string[] {
+  const paths = disks.map((disk) => (disk.path || disk.id).split("/").filter(Boolean));
+  const haveSame = (at: number) => paths.every((path) => path.length > 1 && path.at(at) === paths[0]?.at(at));
+  while (paths.length > 0 && haveSame(0)) for (const path of paths) path.shift();
+  while (paths.length > 0 && haveSame(-1)) for (const path of paths) path.pop();
+  return paths.map((path) => path.join("/"));
+}
+
 function HostBox({ box, isWanted, onOpen }: { box: Box; isWanted: (disk: Disk) => boolean; onOpen: (disk: Disk) => void }) {
   const { name, host, disks } = box;
   const space = room(disks);
   const removed = disks.find(isOver);
+  const labels = bayLabels(disks);
+  const letters = Math.min(LABEL_LETTERS_MAX, Math.max(0, ...labels.map((label) => label.length)));
   const about = [diskCount(disks), disks.length > 0 && `${bytes(space.used)} used`, disks.length > 0 && `${bytes(space.free)} free`];
   return (
     <li class="card box">
@@ -66,7 +80,7 @@ function HostBox({ box, isWanted, onOpen }: { box: Box; isWanted: (disk: Disk) =
         <Tag mark={boxMark(box)} />
       </div>
       {disks.length > 0 && (
-        <div class="bays" role="toolbar" aria-label={`Disks of ${name}`} onKeyDown={walk}>
+        <div class="bays" style={{ "--letters": letters }} role="toolbar" aria-label={`Disks of ${name}`} onKeyDown={walk}>
           {disks.map((disk, i) => {
             const [level, word] = diskMark(disk);
             const full = Math.round(percent(disk.used_bytes, disk.used_bytes + disk.available_bytes));
@@ -83,6 +97,7 @@ function HostBox({ box, isWanted, onOpen }: { box: Box; isWanted: (disk: Disk) =
                 onClick={() => onOpen(disk)}
               >
                 <i style={{ height: `${full}%` }} />
+                <span>{labels[i]}</span>
               </button>
             );
           })}

@@ -6,13 +6,14 @@ import { toMs } from "../api/time";
 import type { Reply } from "../api/types";
 import { link, type Params } from "../route";
 import { useCan } from "../shell/session";
-import { Card, Choice, type Mark, Sentence, Tag } from "../ui/parts";
+import { Card, Choice, Filter, type Mark, matches, Sentence, Tag } from "../ui/parts";
 import { Await } from "../ui/states";
 import { Table } from "../ui/table";
 import { capital, joined, moment, SECOND } from "../words";
 
 const REFRESH_MS = 3 * SECOND;
 const PAGE = 50;
+const PAGE_MAX = 500;
 /** The operations whose names are not the words of `eggsctl`. */
 const OPERATIONS: Record<string, string> = {
   put_pin: "make snapshot",
@@ -42,20 +43,34 @@ function Pages({ trail, next, onTurn }: { trail: string[]; next: string | null; 
   );
 }
 
-function EventLog() {
+/** The page of a log that is shown, and its filter. The registry cannot search, so a filter asks for the largest pages. */
+function useLog() {
   const [trail, setTrail] = useState<string[]>([]);
+  const [filter, setFilter] = useState("");
+  const onFilter = (text: string) => {
+    setFilter(text);
+    setTrail([]);
+  };
+  return { trail, setTrail, filter, onFilter, query: { before: trail.at(-1), limit: filter ? PAGE_MAX : PAGE } };
+}
+
+const noMatch = (next: string | null) => `Nothing ${next ? "on this page " : ""}matches the filter.`;
+
+function EventLog() {
+  const { trail, setTrail, filter, onFilter, query } = useLog();
+  const tools = <Filter label="Host, disk, level or word" value={filter} onInput={onFilter} />;
   return (
-    <Card title="Events" note="What happened to hosts and disks, the newest first.">
-      <Await of={useGet("/events", { before: trail.at(-1), limit: PAGE }, REFRESH_MS)}>
+    <Card title="Events" note="What happened to hosts and disks, the newest first." tools={tools}>
+      <Await of={useGet("/events", query, REFRESH_MS)}>
         {({ events, next }) => (
           <>
             <Table
               label="Events"
               isPlain
-              rows={events}
+              rows={events.filter((event) => matches(filter, [event.text, event.host, event.disk, eventMark(event)[1]]))}
               first={PAGE}
               id={(event) => event.id}
-              empty="Nothing has happened yet."
+              empty={filter ? noMatch(next) : "Nothing has happened yet."}
               columns={[
                 ["When", (event) => moment(toMs(event.at)), "short"],
                 ["Level", (event) => <Tag mark={eventMark(event)} />, "short"],
@@ -70,24 +85,27 @@ function EventLog() {
   );
 }
 
+const actionOf = ({ operation }: { operation: string }) => OPERATIONS[operation] ?? operation.replaceAll("_", " ");
+
 function AuditLog() {
-  const [trail, setTrail] = useState<string[]>([]);
+  const { trail, setTrail, filter, onFilter, query } = useLog();
+  const tools = <Filter label="User, action or path" value={filter} onInput={onFilter} />;
   return (
-    <Card title="Audit log" note="Who changed the cluster, the newest first.">
-      <Await of={useGet("/audit", { before: trail.at(-1), limit: PAGE }, REFRESH_MS)}>
+    <Card title="Audit log" note="Who changed the cluster, the newest first." tools={tools}>
+      <Await of={useGet("/audit", query, REFRESH_MS)}>
         {({ entries, next }) => (
           <>
             <Table
               label="Audit log"
               isPlain
-              rows={entries}
+              rows={entries.filter((entry) => matches(filter, [entry.user, actionOf(entry), entry.object]))}
               first={PAGE}
               id={(entry) => entry.id}
-              empty="Nobody has changed anything yet."
+              empty={filter ? noMatch(next) : "Nobody has changed anything yet."}
               columns={[
                 ["When", (entry) => moment(toMs(entry.at)), "short"],
                 ["Who", (entry) => entry.user],
-                ["Action", (entry) => OPERATIONS[entry.operation] ?? entry.operation.replaceAll("_", " "), "short"],
+                ["Action", actionOf, "short"],
                 ["What", (entry) => joined([entry.object, entry.reported && "(reported by the client)"], " "), "wide"],
               ]}
             />

@@ -106,15 +106,40 @@ export function Grants({ users, directories }: Props) {
   );
 }
 
-export function AccessKeys({ users, directories = ["/"] }: Props) {
+interface MadeKey {
+  id: string;
+  secret: string;
+  endpoint: string | null;
+  root: string;
+}
+
+function NewKey({ made: { id, secret, endpoint, root }, onClose }: { made: MadeKey; onClose: () => void }) {
+  const example = `${root.replace(/\/+$/, "")}/a/b.txt`;
+  return (
+    <Dialog title="The new access key" onClose={onClose}>
+      <p>The secret is shown only now. Pass it on like a password.</p>
+      <Facts
+        of={[
+          ["Endpoint", endpoint ? <Command key="endpoint" line={endpoint} /> : "Not known here. Ask who runs your S3 gateway."],
+          ["Id", <Command key="id" line={id} />],
+          ["Secret", <Command key="secret" line={secret} />],
+          ["Buckets", <bdi key="root">{`The directories in ${root}. So ${example} is s3://a/b.txt.`}</bdi>],
+        ]}
+      />
+    </Dialog>
+  );
+}
+
+/** The root of a key is `/` unless another one is chosen, as in `eggsctl s3 key add`. So a bucket has one name for everybody. */
+export function AccessKeys({ users, directories = [] }: Props) {
   const keys = useGet("/access-keys", undefined, REFRESH_MS);
   const [step, setStep] = useState<"add" | AccessKey>();
-  const [added, setAdded] = useState<{ id: string; secret: string }>();
+  const [added, setAdded] = useState<MadeKey>();
   const close = () => setStep(undefined);
   const add = async (field: (name: string) => string) => {
     const owner = { user: field("user") || undefined, uid: numberIn(field("uid")), gid: numberIn(field("gid")) };
     const body = { ...owner, root: escaped(field("path")), read_only: field("read_only") !== "" };
-    setAdded(await send("post", "/access-keys", { body }));
+    setAdded({ ...(await send("post", "/access-keys", { body })), root: field("path") });
     return "";
   };
   const remove = async ({ id }: AccessKey) => {
@@ -149,7 +174,7 @@ export function AccessKeys({ users, directories = ["/"] }: Props) {
       {step === "add" && (
         <Ask title="Make an access key" verb="Make key" act={add} onClose={close}>
           {users && <Select label="User" name="user" of={namesOf(users)} />}
-          <PathInput label="The directory whose subdirectories are the buckets" of={directories.map(pathText)} />
+          <PathInput label="The directory whose subdirectories are the buckets" of={["/", ...directories.map(pathText)]} />
           {users && <Owner otherwise="that of the user" />}
           <label class="check">
             <input type="checkbox" name="read_only" />
@@ -163,17 +188,7 @@ export function AccessKeys({ users, directories = ["/"] }: Props) {
           <p>Gateways refuse this key of {step.user} within ten seconds. No file is deleted.</p>
         </Ask>
       )}
-      {added && !step && (
-        <Dialog title="The new access key" onClose={() => setAdded(undefined)}>
-          <p>The secret is shown only now. Pass it on like a password.</p>
-          <Facts
-            of={[
-              ["Id", <Command key="id" line={added.id} />],
-              ["Secret", <Command key="secret" line={added.secret} />],
-            ]}
-          />
-        </Dialog>
-      )}
+      {added && !step && <NewKey made={added} onClose={() => setAdded(undefined)} />}
     </Card>
   );
 }

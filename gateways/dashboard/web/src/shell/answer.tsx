@@ -6,7 +6,7 @@ import { toMs } from "../api/time";
 import type { Answer, Problem } from "../api/types";
 import { ActionButton } from "../hosts/action";
 import { link } from "../route";
-import { Icon } from "../ui/icon";
+import { Icon, type IconName } from "../ui/icon";
 import { Bar, Card, Command, Facts, type Level, Sentence } from "../ui/parts";
 import { Since } from "../ui/states";
 import { bytes, capital, count, counted, duration, joined, SECOND, timeOfDay } from "../words";
@@ -85,8 +85,18 @@ function ProblemCard({ problem }: { problem: Problem }) {
   );
 }
 
+/** Green is for files that survive the loss of a host or device. */
+const levelOf = ({ state, is_redundant }: Answer): Level => (state === "safe" && !is_redundant ? "plain" : LEVELS[state]);
+
+function iconOf({ data, error }: Loaded<Answer>): IconName {
+  if (error) return "alert";
+  if (!data) return "clock";
+  if (data.state !== "safe") return "alert";
+  return data.is_redundant ? "check" : "info";
+}
+
 function headline({ data, error }: Loaded<Answer>): [Level, string, string] {
-  if (!error) return data ? [LEVELS[data.state], data.headline, data.detail] : ["plain", "Asking the cluster…", ""];
+  if (!error) return data ? [levelOf(data), data.headline, data.detail] : ["plain", "Asking the cluster…", ""];
   const title = error.code === "unreachable" ? "The server does not answer." : "The state of the cluster is not known.";
   const reason = error.code !== "unreachable" && `${capital(error.message)}.`;
   return ["plain", title, joined([reason, data && `What you see is from ${timeOfDay(toMs(data.now))}.`, "The page keeps trying."], " ")];
@@ -95,6 +105,7 @@ function headline({ data, error }: Loaded<Answer>): [Level, string, string] {
 export function TheAnswer({ of }: { of: Loaded<Answer> }) {
   const [showsAll, setShowsAll] = useState(false);
   const [level, title, detail] = headline(of);
+  const isCalm = !of.error && of.data?.state === "safe";
   const all = of.data?.problems ?? [];
   // A note says that nothing is wrong, and may stay permanently. So it is shown only on request.
   const first = all.filter((problem) => problem.severity !== "note").slice(0, PROBLEMS_FIRST);
@@ -103,9 +114,9 @@ export function TheAnswer({ of }: { of: Loaded<Answer> }) {
   return (
     <>
       <div class="apart top">
-        <div class={`answer ${level}`} role="status">
+        <div class={joined(["answer", level, isCalm && "calm"], " ")} role="status">
           <span class="seal">
-            <Icon name={level === "good" ? "check" : of.data || of.error ? "alert" : "clock"} />
+            <Icon name={iconOf(of)} />
           </span>
           <div>
             <h1>{title}</h1>

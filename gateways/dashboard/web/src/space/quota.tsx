@@ -5,48 +5,75 @@ import { send } from "../api/request";
 import type { Usage } from "../api/types";
 import { nameOf } from "../files/paths";
 import { Ask } from "../ui/ask";
+import { numberIn } from "../ui/fields";
 import { bytes, counted } from "../words";
 
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const USUAL_UNIT = UNITS.indexOf("GiB");
+const PARITY_MAX = 16;
+
+/** A limit in bytes, and the fields with its number and its unit. */
+function useSize(label: string, limit: number | null) {
+  // The largest unit that shows the limit exactly, so that saving it unchanged changes nothing.
+  const [unit, setUnit] = useState(limit ? UNITS.findLastIndex((_, power) => limit % 1024 ** power === 0) : USUAL_UNIT);
+  const [number, setNumber] = useState(limit === null ? "" : `${limit / 1024 ** unit}`);
+  const fields = (
+    <div class="pairs">
+      <label>
+        {label}
+        <input type="number" min="0" step="any" defaultValue={number} onInput={(event) => setNumber(event.currentTarget.value)} />
+      </label>
+      <label>
+        Unit
+        <select value={unit} onChange={(event) => setUnit(Number(event.currentTarget.value))}>
+          {UNITS.map((name, power) => (
+            <option key={name} value={power}>
+              {name}
+            </option>
+          ))}
+        </select>
+      </label>
+    </div>
+  );
+  return [number ? Math.round(Number(number) * 1024 ** unit) : null, fields] as const;
+}
 
 export function QuotaDialog({ usage, onClose }: { usage: Usage; onClose: () => void }) {
-  const { path, quota } = usage;
-  const limit = quota?.bytes;
-  // The largest unit that shows the limit exactly, so that saving it unchanged changes nothing.
-  const unit = limit ? UNITS.findLastIndex((_, power) => limit % 1024 ** power === 0) : USUAL_UNIT;
-  const [chosen, setChosen] = useState(`${unit}`);
+  const { path, quota, past_bytes, limit_history_bytes } = usage;
+  const [size, sizeFields] = useSize("Size", quota?.bytes ?? null);
+  const [history, historyFields] = useSize("History", limit_history_bytes);
+  const removed = history === null || history === limit_history_bytes ? 0 : past_bytes - history;
   const act = async (field: (name: string) => string) => {
-    const size = field("size") ? Math.round(Number(field("size")) * 1024 ** Number(field("unit"))) : null;
-    const files = field("files") ? Number(field("files")) : null;
-    await send("put", "/quota", { body: { path, bytes: size, files } });
-    return `${size === null && files === null ? "Removed" : "Set"} the quota of ${nameOf(path)}.`;
+    const [files, parity] = [numberIn(field("files")) ?? null, numberIn(field("parity")) ?? null];
+    const limits = { bytes: size, files, limit_history_bytes: history, min_parity: parity };
+    await send("put", "/quota", { body: { path, ...limits, removes_history: field("removes_history") !== "" } });
+    return `${Object.values(limits).every((limit) => limit === null) ? "Removed" : "Set"} the quota of ${nameOf(path)}.`;
   };
   return (
-    <Ask title={`Quota of ${nameOf(path)}`} verb="Save" act={act} onClose={onClose}>
+    <Ask title={`Quota of ${nameOf(path)}`} verb="Save" isRisky={removed > 0} act={act} onClose={onClose}>
       <p>
         It holds {bytes(usage.bytes)} in {counted(usage.entries, "file or directory", "files and directories")}. Above a limit, programs
         cannot write, but can always delete. An empty field is no limit.
       </p>
-      <div class="tools">
-        <label>
-          Size
-          <input name="size" type="number" min="0" step="any" defaultValue={limit == null ? "" : `${limit / 1024 ** unit}`} />
-        </label>
-        <label>
-          Unit
-          <select name="unit" value={chosen} onChange={(event) => setChosen(event.currentTarget.value)}>
-            {UNITS.map((name, power) => (
-              <option key={name} value={power}>
-                {name}
-              </option>
-            ))}
-          </select>
-        </label>
-      </div>
+      {sizeFields}
       <label>
         Files and directories
         <input name="files" type="number" min="0" defaultValue={`${quota?.files ?? ""}`} />
+      </label>
+      {historyFields}
+      <small>
+        It has {bytes(past_bytes)} of deleted and replaced files. Above the limit, the oldest that no snapshot keeps are removed.
+      </small>
+      {removed > 0 && (
+        <label class="check">
+          <input type="checkbox" name="removes_history" required />
+          Permanently remove up to {bytes(removed)} now
+        </label>
+      )}
+      <label>
+        Least parity of new files
+        <input name="parity" type="number" min="0" max={PARITY_MAX} defaultValue={`${usage.min_parity ?? ""}`} />
+        <small>Both 4+2 and mirror3 have 2.</small>
       </label>
     </Ask>
   );

@@ -105,6 +105,10 @@ function Totals({ usage }: { usage: Usage }) {
     usage.quota?.bytes != null && bytes(usage.quota.bytes),
     usage.quota?.files != null && counted(usage.quota.files, "file"),
   ]);
+  const others = joined([
+    usage.limit_history_bytes !== null && `at most ${bytes(usage.limit_history_bytes)} of history`,
+    usage.min_parity !== null && `a parity of at least ${usage.min_parity}`,
+  ]);
   return (
     <dl class="figures">
       <Figure
@@ -115,7 +119,7 @@ function Totals({ usage }: { usage: Usage }) {
       />
       <Figure label="History" colour="past" value={bytes(pastOnly(usage))} note={freed || "deleted and replaced files"} />
       <Figure label="Snapshots" colour="pinned" value={bytes(usage.snapshot_bytes)} note="kept only by them" />
-      <Figure label="Quota" value={limits || "None"} note={mark ? mark[1] : "no limit is set here"} level={mark?.[0]} />
+      <Figure label="Quota" value={limits || "None"} note={joined([mark?.[1], others]) || "no limit is set here"} level={mark?.[0]} />
     </dl>
   );
 }

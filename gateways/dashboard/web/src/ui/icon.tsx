@@ -11,6 +11,7 @@ const PATHS = {
   link: `${PAGE}M7.5 14.5l4.5-4.5M9 10h3v3`,
   check: "M4.5 10.5l3.5 3.5 7.5-8",
   alert: "M10 4.5v7M10 15v.1",
+  info: "M10 5v.1M10 9v6.5",
   close: "M5 5l10 10M15 5L5 15",
   left: "M12.5 4.5L7 10l5.5 5.5",
   right: "M7.5 4.5L13 10l-5.5 5.5",
