@@ -39,7 +39,7 @@ pub struct Lock {
 }
 
 fn time_or_zero(text: &str) -> Result<Duration, String> {
-    let is_zero = text == "0" || humantime::parse_duration(text).is_ok_and(|time| time.is_zero());
+    let is_zero = text == "0" || times::parse_duration(text).is_ok_and(|time| time.is_zero());
     if is_zero { Ok(Duration::ZERO) } else { times::typed_duration(text) }
 }
 
