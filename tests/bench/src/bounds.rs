@@ -26,7 +26,7 @@ const BOUNDS: &[(&str, &str, u32, f64)] = &[
     ("seeks", "128kib_writes", 0, 3.5),
     ("seeks", "128kib_flushes", 0, 7.0),
     ("seeks", "128kib_reads", 0, 1.2),
-    ("seeks", "3mib_reads", 0, 8.0),
+    ("seeks", "3mib_reads", 0, 7.0),
     ("tiers", "four_hosts_sent", 4, 1.2),
 ];
 
