@@ -316,6 +316,8 @@ impl Round {
             let mut search = Search::new(self.share);
             let found = |key, span: &Span| self.found(key, span, service);
             let waiting = scan::on_disk(&self.context, service, &mut search, &mut unanswered, found).await;
+            // The spans of a silent shard are missing from the count.
+            let searched = if unanswered.first().is_none() { Tally::end_count } else { |_: &mut Tally| {} };
             if waiting > 0 || (search.is_empty() && self.fresh.contains(&service)) {
                 let state = match waiting {
                     0 => "waiting for blocks that are still being written there".to_owned(),
@@ -323,13 +325,13 @@ impl Round {
                         format!("{} being written there", text::count(files, "file is", "files are"))
                     }
                 };
-                self.update(service, Tally::end_count);
+                self.update(service, searched);
                 self.progress.lock().waiting.insert(service, state);
             } else if search.is_empty() {
                 nothing_on.push(service);
             } else if search.has_found() || unanswered.first().is_none() {
                 // The disk has files of other shares, or what this janitor had left is gone.
-                self.update(service, Tally::end_count);
+                self.update(service, searched);
             }
         }
         (nothing_on, unanswered.result())
