@@ -46,7 +46,7 @@ fn check_form(input: &[u8]) -> bool {
         }
         // A form that is too long and also malformed may be refused for either reason.
         (Err(code), Err(other)) => {
-            assert!(code == other || body.len() + 2 > FIELDS_BYTES_MAX, "{code}, {other}")
+            assert!(code == other || body.len() + 2 > FIELDS_BYTES_MAX, "{code}, {other}");
         }
         (whole, in_pieces) => panic!("whole: {:?}, in pieces: {:?}", whole.err(), in_pieces.err()),
     }

@@ -23,7 +23,7 @@ fn check_text(input: &[u8]) -> bool {
         Parsed::Share(is_on) => assert_reads_as("share", text::switch_text(is_on), &parsed),
         Parsed::Lifetime(word, ns) => assert_reads_as(word.name(), &text::lifetime_text(word, ns), &parsed),
         Parsed::Versioning(change) => {
-            assert!(matches!(change, VersioningChange::On | VersioningChange::Suspend))
+            assert!(matches!(change, VersioningChange::On | VersioningChange::Suspend));
         }
         Parsed::Tiers(tiers) => {
             let printed = text::tier_texts(tiers).into_iter().find_map(|(name, value)| Some((name, value?)));
