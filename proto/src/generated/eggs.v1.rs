@@ -7504,7 +7504,7 @@ pub struct RegisterJanitor {
     /// Set by a janitor that can share work; the registry ignores the value. One of 0.2.0 does everything if it is chosen, and else nothing.
     #[prost(message, optional, tag = "20")]
     pub share: ::core::option::Option<JanitorShare>,
-    /// Its repairs get nowhere, so another janitor should try.
+    /// Its repairs fail, or are far slower than those of the others. Other janitors should take over its share.
     #[prost(bool, tag = "21")]
     pub stuck: bool,
     /// The bytes of blocks that it has written since it started.
@@ -7684,7 +7684,7 @@ pub struct JanitorTask {
     /// Snapshots that policies ask for, and the registry has refused because there are too many.
     #[prost(uint64, tag = "16")]
     pub snapshots_missing: u64,
-    /// Of collection, whose time depends on names and not on bytes. 0: not known.
+    /// Of collection, whose time depends on names and not on bytes, and of repairs, which share their queues. 0: not known.
     #[prost(uint64, tag = "17")]
     pub seconds_left: u64,
     /// Of spreading below level 3, where no shard counts: files may depend on one failure domain until a round has ended.
