@@ -19,7 +19,7 @@ function janitorWords({ host, alive, janitors, last_seen_ms_ago }: Janitor): str
   if (janitors.length < 2) return `Janitor on ${host}.`;
   const hosts = (all: typeof janitors) => (all.length > HOSTS_NAMED_MAX ? counted(all.length, "host") : joined(all.map((one) => one.host)));
   const stuck = hosts(janitors.filter((one) => one.stuck));
-  return `Janitors on ${hosts(janitors.filter((one) => one.shares))}${stuck && `; repairs fail on ${stuck}`}.`;
+  return `Janitors on ${hosts(janitors.filter((one) => one.shares))}${stuck && `; repairs fail or are slow on ${stuck}`}.`;
 }
 
 function collectionWords({ collection }: Janitor): string {
