@@ -39,7 +39,12 @@ pub struct Settings {
 
 fn timeout(text: &str) -> Result<Duration, String> {
     let range = Duration::from_secs(1)..=Duration::from_secs(3600);
-    let timeout = humantime::parse_duration(text).ok().filter(|timeout| range.contains(timeout));
+    // humantime 2.4 panics if its terms add up to 2^64 seconds, which takes longer numbers or more terms.
+    let is_short = |number: &str| number.len() <= 9;
+    let short = Some(text)
+        .filter(|text| text.len() <= 64 && text.split(char::is_alphabetic).map(str::trim).all(is_short));
+    let timeout = short.and_then(|text| humantime::parse_duration(text).ok());
+    let timeout = timeout.filter(|timeout| range.contains(timeout));
     timeout.ok_or_else(|| "a time from 1s to 1h is expected".to_owned())
 }
 
@@ -188,6 +193,17 @@ mod tests {
             refusal("gs://b", &[("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "k")])
                 .contains("GCP_ACCESS_KEY_ID")
         );
+    }
+
+    #[test]
+    fn a_timeout_has_limits() {
+        assert_eq!(
+            ["3600000ms", "1 minute 30 seconds"].map(timeout),
+            [3600, 90].map(|seconds| Ok(Duration::from_secs(seconds)))
+        );
+        for wrong in ["", "0s", "61m", "18446744073709551615s1000ms"] {
+            assert!(timeout(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]
