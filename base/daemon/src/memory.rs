@@ -15,7 +15,7 @@ pub struct MetadataArgs {
 /// # Errors
 /// For people: what is expected.
 pub fn size(text: &str) -> Result<u64, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    let digits = text.bytes().take_while(|&byte| byte.is_ascii_digit() || byte == b'.').count();
     let (number, unit) = text.split_at(digits);
     // A bare number could be meant as bytes or as MiB.
     let unit_bytes: Option<u64> = match unit.trim_start().to_ascii_uppercase().as_str() {
@@ -25,10 +25,10 @@ pub fn size(text: &str) -> Result<u64, String> {
         "T" | "TB" | "TI" | "TIB" => Some(1 << 40),
         _ => None,
     };
-    let bytes =
-        unit_bytes.zip(number.parse::<u64>().ok()).and_then(|(unit, number)| number.checked_mul(unit));
-    let expected = || "a whole number above 0 with K, M, G or T is expected, as in 512M".to_owned();
-    bytes.filter(|&bytes| bytes > 0).ok_or_else(expected)
+    let bytes = unit_bytes.zip(number.parse::<f64>().ok()).map(|(unit, number)| number * unit as f64);
+    let bytes = bytes.filter(|bytes| (1.0..u64::MAX as f64).contains(bytes));
+    let expected = || "a number above 0 with K, M, G or T is expected, as in 512M or 1.5G".to_owned();
+    bytes.map(|bytes| bytes as u64).ok_or_else(expected)
 }
 
 #[cfg(test)]
@@ -37,8 +37,8 @@ mod tests {
 
     #[test]
     fn a_size_needs_a_unit() {
-        assert_eq!(["1k", "512M", "4 GiB"].map(size), [Ok(1 << 10), Ok(512 << 20), Ok(4 << 30)]);
-        for wrong in ["", "512", "G", "0M", "-1G", "1.5G", "1X", "99999999999T"] {
+        assert_eq!(["1k", "512M", "1.5 GiB"].map(size), [Ok(1 << 10), Ok(512 << 20), Ok(3 << 29)]);
+        for wrong in ["", "512", "G", "0M", "-1G", "1.2.3G", "1X", "99999999999T"] {
             assert!(size(wrong).is_err(), "{wrong}");
         }
     }
