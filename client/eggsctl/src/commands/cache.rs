@@ -6,7 +6,7 @@ use std::io;
 
 use clap::{Args, Subcommand};
 use eggs_client::{CacheSettings, CacheUsage, Pruned};
-use eggs_trees::{CacheAction, CacheTotals, ClusterPath, Event, glob};
+use eggs_trees::{CacheAction, CacheTotals, ClusterPath, Event, glob, times};
 use serde_json::json;
 
 use crate::args::{self, AtArg, JsonFlag};
@@ -144,7 +144,7 @@ impl Place {
         ))?;
         context
             .out
-            .line(format_args!("keeps {which}, for {} after their last use", humantime::format_duration(ttl)))
+            .line(format_args!("keeps {which}, for {} after their last use", times::duration_text(ttl)))
     }
 
     fn removed(&self, context: &Context, pruned: io::Result<Pruned>) -> Outcome {
