@@ -205,7 +205,7 @@ impl Round {
         no_room: NoRoom,
     ) -> Arc<Round> {
         for tally in tallies.values_mut() {
-            *tally = tally.anew();
+            *tally = tally.for_next_round();
         }
         Arc::new(Round {
             context: Arc::clone(context),

@@ -8,7 +8,8 @@ pub fn path(data: &Path) -> PathBuf {
 }
 
 pub fn write(data: &Path, typed: SocketAddr, endpoint: &str) {
-    let (note, text) = (path(data), format!("{typed}\n{endpoint}\n"));
+    let note = path(data);
+    let text = format!("{typed}\n{endpoint}\n");
     if std::fs::read_to_string(&note).ok().as_ref() != Some(&text)
         && let Err(error) = std::fs::write(&note, text)
     {

@@ -16,7 +16,8 @@ fn listed(shard: u8, counter: u64, blocks: u32) -> pb::ServiceFile {
 
 /// Searches as a janitor does, on a disk where each file has one span.
 fn search(share: Share, files: &[pb::ServiceFile]) -> (Vec<u64>, bool) {
-    let (mut search, mut taken) = (Search::new(share), Vec::new());
+    let mut search = Search::new(share);
+    let mut taken = Vec::new();
     for file in files {
         if search.lists(InodeId(file.file).shard()) && search.reads(file) && search.takes(file, 0) {
             taken.push(file.file);
@@ -68,7 +69,8 @@ fn a_janitor_has_what_the_map_gives_it() {
 
 #[test]
 fn a_janitor_is_stuck_for_a_while_when_nothing_succeeds() {
-    let (mut headway, start) = (Headway::default(), Time(1));
+    let mut headway = Headway::default();
+    let start = Time(1);
     let later = start.saturating_add(STUCK_AFTER);
     headway.failed(start);
     headway.succeeded();
@@ -84,7 +86,8 @@ fn a_janitor_is_stuck_for_a_while_when_nothing_succeeds() {
 
 /// How often a janitor becomes stuck in `time`, if it tries `spans` spans every ten seconds while it is not, and all fail.
 fn times_stuck(spans: usize, time: Duration) -> usize {
-    let (mut headway, mut times) = (Headway::default(), 0);
+    let mut headway = Headway::default();
+    let mut times = 0;
     for second in (0..time.as_secs()).step_by(10) {
         let now = Time(1).saturating_add(Duration::from_secs(second));
         if headway.is_stuck(now) {
@@ -188,7 +191,8 @@ fn each_span_has_one_deputy_which_is_not_its_owner() {
 
 #[test]
 fn a_slow_janitor_wants_relief_until_the_repair_ends_or_its_time_is_over() {
-    let (mut headway, now) = (Headway::default(), Time(1));
+    let mut headway = Headway::default();
+    let now = Time(1);
     headway.fell_behind(now);
     headway.succeeded();
     assert!(headway.wants_relief(now.saturating_add(STUCK_FOR)), "its last spans still succeed");

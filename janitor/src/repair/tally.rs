@@ -26,7 +26,7 @@ pub(super) struct Tally {
 
 impl Tally {
     /// The tally at the beginning of a new round.
-    pub fn anew(&self) -> Tally {
+    pub fn for_next_round(&self) -> Tally {
         Tally {
             done: self.done,
             bytes_done: self.bytes_done,
@@ -88,15 +88,16 @@ mod tests {
         assert_eq!((tally.left, tally.lost, tally.failed, &tally.trouble[..]), (3, 1, 2, "no answer"));
         tally.bytes_left -= 200;
         assert!(tally.stands_still());
-        assert_eq!((tally.anew().done, tally.anew().failed, tally.anew().bytes_left), (7, 0, 0));
+        let next = tally.for_next_round();
+        assert_eq!((next.done, next.failed, next.bytes_left), (7, 0, 0));
     }
 
     #[test]
     fn the_total_stays_while_a_new_round_counts_again() {
         let mut first = Tally { bytes_done: 100, bytes_left: 900, ..Tally::default() };
-        assert!(!first.anew().was_counted, "its search was cut short");
+        assert!(!first.for_next_round().was_counted, "its search was cut short");
         first.end_count();
-        let mut second = first.anew().anew();
+        let mut second = first.for_next_round().for_next_round();
         second.bytes_left = 200;
         assert_eq!((second.was_counted, second.bytes_total()), (true, 1000));
         second.end_count();

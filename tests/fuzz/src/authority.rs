@@ -32,7 +32,8 @@ fn check(input: &[u8]) -> bool {
     let passed = filter(sent, usize::MAX);
     assert_eq!(filter(sent, 1 + usize::from(piece_bytes)), passed);
     assert_eq!(filter(&passed, usize::MAX), passed);
-    let (before, after) = (frames(sent), frames(&passed));
+    let before = frames(sent);
+    let after = frames(&passed);
     assert_eq!(before.len(), after.len());
     for (before, after) in before.iter().zip(&after) {
         assert_eq!(before.head, after.head);
@@ -52,7 +53,9 @@ fn has_one_replacement(before: &[u8], after: &[u8]) -> bool {
 
 /// Encodes a field for every three bytes, by RFC 7541. Exactly the first authority must be replaced, unless it is empty.
 fn check_request(flags: u8, description: &[u8]) {
-    let (mut sent, mut expected, mut has_authority) = (Vec::new(), Vec::new(), false);
+    let mut sent = Vec::new();
+    let mut expected = Vec::new();
+    let mut has_authority = false;
     for &[kind, index, length] in description.as_chunks().0.iter().take(FIELDS_MAX) {
         let kinds = [(0x00, 4), (0x10, 4), (0x40, 6), (0x20, 5), (0x80, 7)];
         let (pattern, bits) = kinds[usize::from(kind) % kinds.len()];
@@ -86,7 +89,8 @@ fn integer(pattern: u8, bits: u32, value: usize) -> Vec<u8> {
 /// The padding and the priority look like authorities.
 fn headers(flags: u8, fields: &[u8]) -> Vec<u8> {
     let if_set = |flag: u8, bytes: &'static [u8]| if flags & flag != 0 { bytes } else { &[] };
-    let (length, padding) = (if_set(PADDED, b"\x04"), if_set(PADDED, b"\x41\x02/s"));
+    let length = if_set(PADDED, b"\x04");
+    let padding = if_set(PADDED, b"\x41\x02/s");
     frame(HEADERS, flags, &[length, if_set(PRIORITY, b"\x41\x03/so"), fields, padding].concat())
 }
 

@@ -118,7 +118,8 @@ fn read_run(bytes: &[u8], file_bytes: usize) -> (Vec<pb::BackupRecord>, bool) {
         folder.add(Name::of_part(&run, run.files), body);
         run.files += 1;
     }
-    let (mut reader, mut records) = (RunReader::new(&run), Vec::new());
+    let mut reader = RunReader::new(&run);
+    let mut records = Vec::new();
     loop {
         match at_once(reader.next(&folder)) {
             Ok(Some(record)) => records.push(record),
