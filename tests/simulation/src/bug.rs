@@ -243,7 +243,7 @@ bugs! {
     /// A holder answers a sync before its queue is durable.
     SyncSkipsQueue = "sync-skips-queue", caught by Holds, seed 2 of Holds;
     /// A leader recalls shared holds, and proposes the write at once.
-    WriteSkipsRecall = "write-skips-recall", caught by Readers, seed 6 of Readers;
+    WriteSkipsRecall = "write-skips-recall", caught by Readers, seed 1 of Readers;
     /// A new leader does not wait for the readers of the one before.
     NewLeaderForgetsReaders = "new-leader-forgets-readers", caught by Readers, seed 4 of Readers;
     /// A leader grants a directory whose change is proposed and not applied.
