@@ -679,6 +679,7 @@ paths:
                 path: {$ref: '#/components/schemas/Path'}
                 seconds: {type: integer, description: 'How long the link works, up to 366 days.'}
                 at: {$ref: '#/components/schemas/Instant'}
+                password: {type: boolean, description: 'Whether the link gets a random password. A host of 0.4.0 ignores this, so check that the answer has one.'}
       responses:
         '200':
           description: OK
@@ -686,10 +687,11 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [id, url, expires_at, kept_until]
+                required: [id, url, password, expires_at, kept_until]
                 properties:
                   id: {type: string}
                   url: {type: string, description: 'Begins with `/s/`. It works on every host of the registry.'}
+                  password: {type: [string, 'null'], description: 'Holders send it by basic authentication, with any user name.'}
                   expires_at: {$ref: '#/components/schemas/Instant'}
                   kept_until: {type: [string, 'null'], description: 'An instant. Set if history may end then, before the link does.'}
         default: {$ref: '#/components/responses/Error'}

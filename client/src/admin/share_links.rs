@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use data_encoding::BASE64URL_NOPAD;
+use data_encoding::{BASE32_DNSSEC, BASE64URL_NOPAD};
 use eggs_proto::limits::SHARE_LINK_LIFETIME_MAX;
 use eggs_proto::{InodeId, Time, pb};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
@@ -16,6 +16,10 @@ use crate::types::Resolved;
 
 /// The random bytes of a token.
 const TOKEN_BYTES: usize = 24;
+/// The random bytes of a password. They are too many to guess, so wrong tries need no limit.
+const PASSWORD_BYTES: usize = 10;
+/// Ends the token of a link that has a password.
+const PASSWORD_MARK: &str = ".p";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 const USUAL_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -45,6 +49,8 @@ pub struct NewShareLink {
     pub link: ShareLink,
     /// The path of its address, as in `/s/TOKEN/report.pdf`. It is a secret, and works on every host of the registry.
     pub route: String,
+    /// What its holders must type, if [`ShareOptions::password`] was set. It is not stored.
+    pub password: Option<String>,
     /// Links keep no history. This is set if what the link shows may be collected from then on, before the link ends.
     pub kept_until: Option<Time>,
 }
@@ -55,11 +61,12 @@ pub struct NewShareLink {
 pub struct ShareOptions {
     lifetime: Duration,
     at: Time,
+    has_password: bool,
 }
 
 impl Default for ShareOptions {
     fn default() -> ShareOptions {
-        ShareOptions { lifetime: USUAL_LIFETIME, at: Time::ZERO }
+        ShareOptions { lifetime: USUAL_LIFETIME, at: Time::ZERO, has_password: false }
     }
 }
 
@@ -73,13 +80,18 @@ impl ShareOptions {
     pub fn at(self, at: Time) -> Self {
         ShareOptions { at, ..self }
     }
+
+    /// Whether the link gets a random password, which can be sent another way. Default: no.
+    pub fn password(self, has_password: bool) -> Self {
+        ShareOptions { has_password, ..self }
+    }
 }
 
 /// # Administration: share links
 impl Client {
     /// Makes a link to a directory, or to the name of a file. It works only while the user of this client may read that.
     pub async fn share(&self, path: impl AsRef<[u8]>, options: ShareOptions) -> Result<NewShareLink> {
-        let ShareOptions { lifetime, at } = options;
+        let ShareOptions { lifetime, at, has_password } = options;
         if lifetime < Duration::from_secs(1) || lifetime > SHARE_LINK_LIFETIME_MAX {
             return Err(ClientError::Invalid("a link lasts from one second to 366 days".to_owned()));
         }
@@ -105,9 +117,14 @@ impl Client {
         }
         let expires_at = self.date().saturating_add(lifetime);
         let kept_until = self.kept_until(&found, at).await?.filter(|until| *until < expires_at);
-        let token = BASE64URL_NOPAD.encode(&random()?[..TOKEN_BYTES]);
+        let mut token = BASE64URL_NOPAD.encode(&random()?[..TOKEN_BYTES]);
+        let mut password = None;
+        if has_password {
+            token.push_str(PASSWORD_MARK);
+            password = Some(BASE32_DNSSEC.encode(&random()?[..PASSWORD_BYTES]));
+        }
         let link = pb::ShareLink {
-            token_hash: token_hash(&token),
+            token_hash: token_hash(&token, password.as_deref().unwrap_or_default()),
             directory: directory.0,
             name: Bytes::copy_from_slice(name),
             at: at.0,
@@ -118,7 +135,7 @@ impl Client {
         let added = self.shared.ask_registry(link).await?.links.pop();
         let link = from_wire(added.ok_or_else(|| ClientError::other_reply("a link"))?);
         // With the name at its end, `curl -O` and `wget` save a file under it.
-        Ok(NewShareLink { link, route: format!("/s/{token}/{}", in_url(name)), kept_until })
+        Ok(NewShareLink { link, route: format!("/s/{token}/{}", in_url(name)), password, kept_until })
     }
 
     /// Until when the policy `keep` or a snapshot keeps an instant at least. `None`: for good.
@@ -149,14 +166,33 @@ impl Client {
     /// For a client with the cluster secret: the link of a token, and the pass to read it with. `None`: it is unknown or has ended.
     #[doc(hidden)]
     pub async fn open_share_link(&self, token: &str) -> Result<Option<(pb::ShareLink, pb::Pass)>> {
-        let open = pb::OpenShareLink { token_hash: token_hash(token) };
+        self.open_share_link_with(token, "").await
+    }
+
+    /// The same for a link that may have a password. With a wrong one, the link is unknown.
+    #[doc(hidden)]
+    pub async fn open_share_link_with(
+        &self,
+        token: &str,
+        password: &str,
+    ) -> Result<Option<(pb::ShareLink, pb::Pass)>> {
+        let open = pb::OpenShareLink { token_hash: token_hash(token, password) };
         let opened = if_found(self.shared.ask_registry(open).await)?;
         Ok(opened.and_then(|mut opened| opened.links.pop().zip(opened.pass)))
     }
 }
 
-fn token_hash(token: &str) -> Bytes {
-    Bytes::copy_from_slice(blake3::hash(token.as_bytes()).as_bytes())
+/// A password is the part of a token that is not in the address. So a registry that knows no passwords opens nothing without it.
+fn token_hash(token: &str, password: &str) -> Bytes {
+    // No address can have a slash in its token.
+    let whole = if password.is_empty() { token.to_owned() } else { format!("{token}/{password}") };
+    Bytes::copy_from_slice(blake3::hash(whole.as_bytes()).as_bytes())
+}
+
+/// Whether the token of a share link opens it only together with a password.
+#[doc(hidden)]
+pub fn needs_password(token: &str) -> bool {
+    token.ends_with(PASSWORD_MARK)
 }
 
 /// A name as a part of the path of a URL.

@@ -10,10 +10,13 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::State;
+use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use axum::response::Response;
 use axum::routing::get;
 use bytes::Bytes;
+use data_encoding::BASE64;
+use eggs_client::needs_password;
 use eggs_daemon::server::SHARE_LINKS;
 use eggs_transfer::download::Chunks;
 use futures_util::{StreamExt as _, stream};
@@ -75,7 +78,14 @@ async fn answer(state: &Arc<Shared>, uri: &Uri, request: &HeaderMap) -> Result<R
     let mut parts = uri.path().trim_start_matches(SHARE_LINKS).split('/').filter(|part| !part.is_empty());
     let token = parts.next().unwrap_or_default();
     let names = Vec::from_iter(parts.map(decoded));
-    let visit = Visit::begin(state, token).await?;
+    // A browser may send the password of another link along.
+    let password = typed_password(request).filter(|_| needs_password(token)).unwrap_or_default();
+    let visit = match Visit::begin(state, token, &password).await {
+        Err(error) if error.code == Code::NotFound && needs_password(token) => {
+            return Ok(html::password_wanted(token));
+        }
+        visit => visit?,
+    };
     let found = visit.find(&names).await?;
     let name = names.last().map_or_else(|| visit.name().to_vec(), |name| name.to_vec());
     let query = uri.query().unwrap_or_default();
@@ -92,6 +102,14 @@ async fn answer(state: &Arc<Shared>, uri: &Uri, request: &HeaderMap) -> Result<R
     let page = visit.list(found, after).await?;
     let total = visit.total(found, &page).await;
     Ok(html::listing(&visit, &names, &page, total))
+}
+
+/// The password of HTTP's basic authentication. The user name does not count.
+fn typed_password(request: &HeaderMap) -> Option<String> {
+    let coded = request.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Basic ")?;
+    let typed = String::from_utf8(BASE64.decode(coded).ok()?).ok()?;
+    let (_, password) = typed.split_once(':')?;
+    Some(password.trim().to_owned())
 }
 
 fn decoded(part: &str) -> Bytes {

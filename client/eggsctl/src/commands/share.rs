@@ -34,6 +34,9 @@ pub struct Share {
     lasts: Duration,
     #[command(flatten)]
     at: AtArg,
+    /// Also print a random password, without which the link shows nothing
+    #[arg(long)]
+    password: bool,
     /// The address at which others reach the dashboard, or the URL of the port for links, as in https://files.example.org [default: that of a host of the registry]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     address: Option<String>,
@@ -95,8 +98,9 @@ impl Share {
             None => dashboard_address(client).await?,
         };
         let at = self.at.time(client, std::slice::from_ref(path)).await?;
-        let options = ShareOptions::default().lifetime(self.lasts).at(at);
-        let NewShareLink { link, route, kept_until, .. } = client.share(path, options).await.about(path)?;
+        let options = ShareOptions::default().lifetime(self.lasts).at(at).password(self.password);
+        let NewShareLink { link, route, password, kept_until, .. } =
+            client.share(path, options).await.about(path)?;
         let url =
             if is_url(&address) { format!("{address}{route}") } else { format!("https://{address}{route}") };
         if let Some(until) = kept_until {
@@ -107,13 +111,18 @@ impl Share {
         }
         if self.json.json {
             let mut document = document(&link, Some(true));
-            extend(&mut document, json!({ "url": url }));
+            extend(&mut document, json!({ "url": url, "password": password }));
             return context.out.json(&document);
         }
         context.out.line(url)?;
+        let mut needed = "this link";
+        if let Some(password) = password {
+            context.out.line(format!("password: {password}"))?;
+            needed = "this link and its password";
+        }
         context.out.flush()?;
         context.out.remark(format_args!(
-            "everybody with this link can read it until {}; `eggsctl share rm {}` revokes it",
+            "everybody with {needed} can read it until {}; `eggsctl share rm {}` revokes it",
             local(link.expires_at),
             link.id
         ));

@@ -26,6 +26,8 @@ struct NewLink {
     path: Path,
     seconds: u64,
     at: Option<Instant>,
+    #[serde(default)]
+    password: bool,
 }
 
 #[derive(Deserialize)]
@@ -54,12 +56,15 @@ fn document(link: ShareLink) -> Value {
 
 async fn make(caller: Caller, Input(new): Input<NewLink>) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Reader, PURPOSE)?;
-    let options =
-        ShareOptions::default().lifetime(Duration::from_secs(new.seconds)).at(Instant::or_now(new.at));
+    let options = ShareOptions::default()
+        .lifetime(Duration::from_secs(new.seconds))
+        .at(Instant::or_now(new.at))
+        .password(new.password);
     let made = caller.client.share(&new.path.0, options).await?;
     Ok(Json(json!({
         "id": made.link.id,
         "url": made.route,
+        "password": made.password,
         "expires_at": Instant(made.link.expires_at),
         "kept_until": made.kept_until.map(Instant),
     })))

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use axum::http::StatusCode;
+use axum::http::header::WWW_AUTHENTICATE;
 use axum::response::{Html, IntoResponse, Response};
 use bytes::Bytes;
 use eggs_client::{Entry, in_url};
@@ -31,6 +32,16 @@ pub(super) fn refusal(code: Code) -> Response {
         ),
     };
     (status, document("Not available", &format!("<h1>Not available</h1>\n<p>{words}</p>\n"))).into_response()
+}
+
+/// Has the browser ask for the password. It shows the page only if its user cancels that.
+pub(super) fn password_wanted(token: &str) -> Response {
+    let body = "<h1>Password needed</h1>\n<p>Reload this page, and type the password that you got from the sender, with any user name. \
+                If it is refused, the link may have ended.</p>\n";
+    // Browsers remember one password for each realm.
+    let realm = blake3::hash(token.as_bytes()).to_hex();
+    let challenge = [(WWW_AUTHENTICATE, format!("Basic realm=\"link {}\"", &realm[..8]))];
+    (StatusCode::UNAUTHORIZED, challenge, document("Password needed", body)).into_response()
 }
 
 /// A page of the directory at `names` below the link.

@@ -21,6 +21,7 @@ const TOTAL_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Visit {
     pub token: String,
+    password: String,
     pub link: pb::ShareLink,
     /// Reads as the maker, at the link's instant.
     pub view: View,
@@ -55,18 +56,25 @@ fn missing() -> Error {
 }
 
 impl Visit {
-    pub async fn begin(state: &Arc<Shared>, token: &str) -> Result<Visit> {
-        let opened = state.passes.client().await?.open_share_link(token).await?;
+    pub async fn begin(state: &Arc<Shared>, token: &str, password: &str) -> Result<Visit> {
+        let opened = state.passes.client().await?.open_share_link_with(token, password).await?;
         let (link, pass) = opened.ok_or_else(missing)?;
         let pass = state.secret.gate().open(&pass.text).ok_or_else(missing)?;
         let (client, connection) = state.holders.clients.of(Some(&pass)).await?;
         let view = client.at(Time(link.at));
-        Ok(Visit { token: token.to_owned(), link, view, state: Arc::clone(state), _connection: connection })
+        Ok(Visit {
+            token: token.to_owned(),
+            password: password.to_owned(),
+            link,
+            view,
+            state: Arc::clone(state),
+            _connection: connection,
+        })
     }
 
     /// Fails if the link has ended since, or if its maker may no longer read what it shows.
     pub async fn check_again(&self) -> Result<()> {
-        let again = Visit::begin(&self.state, &self.token).await?;
+        let again = Visit::begin(&self.state, &self.token, &self.password).await?;
         match again.find(&[]).await {
             // A download may finish after its file was deleted.
             Err(error) if error.code != Code::NotFound => Err(error),

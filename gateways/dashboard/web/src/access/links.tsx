@@ -27,6 +27,12 @@ export function ShareDialog({ path, at, onClose }: { path: string; at?: Instant;
       <Dialog title={title} onClose={onClose}>
         <p>The link is shown only now. It works until {moment(toMs(made.expires_at))}, unless you revoke it under Access.</p>
         <Command line={location.origin + made.url} />
+        {made.password && (
+          <>
+            <p>Send its password another way. Any user name works with it.</p>
+            <Command line={made.password} />
+          </>
+        )}
         {made.kept_until && (
           <p class="notice warn">The history that it shows may end sooner, on {moment(toMs(made.kept_until))}. A snapshot would keep it.</p>
         )}
@@ -34,7 +40,8 @@ export function ShareDialog({ path, at, onClose }: { path: string; at?: Instant;
     );
   }
   const share = async (field: (name: string) => string) => {
-    setMade(await send("post", "/shares", { body: { path, at, seconds: Number(field("seconds")) } }));
+    const body = { path, at, seconds: Number(field("seconds")), password: field("password") !== "" };
+    setMade(await send("post", "/shares", { body }));
     return "";
   };
   return (
@@ -44,6 +51,10 @@ export function ShareDialog({ path, at, onClose }: { path: string; at?: Instant;
         link shows nothing else, and ends with your own rights.
       </p>
       <Lifetime label="Works for" />
+      <label class="check">
+        <input type="checkbox" name="password" />
+        Add a password
+      </label>
     </Ask>
   );
 }

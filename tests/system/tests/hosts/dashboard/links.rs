@@ -11,6 +11,7 @@ struct Link {
     id: String,
     origin: String,
     route: String,
+    password: Option<String>,
 }
 
 impl Link {
@@ -22,11 +23,18 @@ impl Link {
             id: made["id"].as_str().unwrap().to_owned(),
             origin: origin.to_owned(),
             route: route.to_owned(),
+            password: made["password"].as_str().map(str::to_owned),
         }
     }
 
     fn get(&self, below: &str) -> Answer {
         Browser::bare(&self.origin).open("GET", &format!("{}{below}", self.route), None)
+    }
+
+    fn get_with(&self, below: &str, password: &str) -> Answer {
+        let typed = data_encoding::BASE64.encode(format!("anybody:{password}").as_bytes());
+        let browser = Browser::bare(&self.origin).with(&format!("authorization: Basic {typed}"));
+        browser.open("GET", &format!("{}{below}", self.route), None)
     }
 
     #[track_caller]
@@ -44,6 +52,26 @@ impl Link {
 
 fn put(ctl: &Ctl, path: &str, text: &str) {
     ctl.run_with(["put", "-", path], text.as_bytes()).ok();
+}
+
+fn opens_only_with_its_password(maker: &Ctl, open: &Link) {
+    let link = Link::new(maker, "/lab/team/out --password");
+    let password = link.password.as_deref().unwrap();
+    for below in ["", "deep/f", "?zip", "missing"] {
+        for answer in [link.get(below), link.get_with(below, ""), link.get_with(below, &password[1..])] {
+            assert_eq!(answer.status, 401, "{below}");
+            assert!(answer.header("www-authenticate").starts_with("Basic"));
+        }
+    }
+    let unmarked = format!("{}deep/f", link.route.replace(".p/", "/"));
+    assert_eq!(Browser::bare(&link.origin).open("GET", &unmarked, None).status, 404);
+    assert_eq!(link.get_with("deep/f", password).body, b"second");
+    assert_eq!(link.get_with("missing", password).status, 404);
+    let page = String::from_utf8(link.get_with("", password).body).unwrap();
+    assert!(page.contains(&format!("{}deep/", link.route)) && !page.contains(password), "{page}");
+    assert_eq!(open.get_with("deep/f", password).body, b"second");
+    maker.ok(&format!("share rm {}", link.id));
+    assert_eq!(link.get_with("deep/f", password).status, 401);
 }
 
 /// DB-5. The cluster is another user's, so the holder is a stranger to it, as on another machine.
@@ -133,6 +161,8 @@ fn a_link_shows_its_tree_and_nothing_else() {
         }
     }
     assert_eq!([now.get("gone").status, file.get("/hidden").status], [404, 404]);
+
+    opens_only_with_its_password(&ann, &now);
 
     // Each user has their own links.
     let listed = |ctl: &Ctl| ctl.ok("share ls --json").json().as_array().unwrap().len();
