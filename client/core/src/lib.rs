@@ -78,6 +78,7 @@ pub mod encode;
 pub mod fetch_queue;
 pub mod holds;
 pub mod keepalive;
+pub mod laggards;
 pub mod latency;
 pub mod layout;
 pub mod lease;

@@ -283,6 +283,15 @@ impl WriteSpan {
         }
     }
 
+    /// What to ask the shard to place after it has refused to move blocks off a slow host: the whole span without the disks in `avoid`.
+    /// The answer names a narrower layout, and the blocks keep their places until the span is sent in that.
+    ///
+    /// `None`: the host was silent, or the span could end in a bucket, which a slow host is no reason for.
+    pub fn around_slow(&self, encoded: &Encoded, avoid: &[u64]) -> Option<pb::NewBlocks> {
+        let blocks = || pb::NewBlocks { avoid: avoid.to_vec(), ..self.again(encoded, Instead::OtherDisks) };
+        (self.is_leaving_slow && !self.spills).then(blocks)
+    }
+
     /// The shard has refused [`WriteStep::Move`]. The blocks stay where they are, until they are written or fail. A span that can be
     /// narrower does not wait for a silent host, and fails at once.
     pub fn not_moved(&mut self) {
@@ -487,6 +496,32 @@ mod tests {
         waits.not_moved();
         waits.silent(vec![2]);
         assert_eq!((steps(&mut waits), waits.awaited().collect()), (vec![], vec![BlockServiceId(2)]));
+    }
+
+    #[test]
+    fn only_a_slow_host_is_a_reason_for_a_narrower_span() {
+        let storage = Storage::object(4096);
+        let Ok(Storage::Blocks { layout, .. }) = storage else { panic!("{storage:?}") };
+        let encoded = encode(BytesMut::zeroed(4096), layout, &mut Default::default()).unwrap();
+        let fitted = pb::NewBlocks { fitting: Some(pb::Fitting::default()), ..new_blocks(2) };
+        let writing = || {
+            let mut span = WriteSpan::new(&fitted, &[placed(0, 1), placed(1, 2)]).unwrap();
+            steps(&mut span);
+            span.written(0, 1, "p0".into());
+            span
+        };
+        let mut silent = writing();
+        silent.silent(vec![2]);
+        assert_eq!(silent.around_slow(&encoded, &[2]), None);
+
+        let mut slow = writing();
+        slow.slow(vec![2, 3]);
+        assert_eq!(steps(&mut slow), [WriteStep::Move { indexes: vec![1], avoid: vec![2, 3] }]);
+        assert_eq!(slow.around_slow(&encoded, &[2, 3]).unwrap().avoid, [2, 3]);
+        // The shard has no narrower layout either.
+        slow.not_moved();
+        slow.written(1, 1, "p1".into());
+        assert_eq!(steps(&mut slow), [WriteStep::Ready(vec!["p0".into(), "p1".into()])]);
     }
 
     proptest! {

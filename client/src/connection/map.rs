@@ -13,6 +13,9 @@ use eggs_proto::{BlockServiceId, flags, pb};
 
 use crate::connection::peer::Peer;
 
+/// A host has ample room while one of this many of its bytes is free.
+const AMPLE_SHARE: i128 = 8;
+
 #[derive(Debug, Clone)]
 pub(crate) struct Map {
     /// Hosts by address, for people.
@@ -41,6 +44,10 @@ pub(crate) struct Map {
     pub layouts: Option<pb::Layouts>,
     /// The daemons with disks that take blocks.
     pub writable_hosts: usize,
+    /// The drives of those disks.
+    pub writable_drives: usize,
+    /// Whether none of those daemons is nearly full.
+    pub has_ample_room: bool,
     pub width: Width,
     pub fetched: Instant,
 }
@@ -81,6 +88,9 @@ impl Map {
         let hard_disks = disks(flags::readable).filter(|info| info.storage_class == u32::from(CLASS_HDD));
         Map {
             writable_hosts: hosts_with(flags::writable),
+            writable_drives: BTreeSet::from_iter(disks(flags::writable).map(pb::BlockServiceInfo::drive))
+                .len(),
+            has_ample_room: has_ample_room(disks(flags::writable)),
             width: Width::new(hosts_with(flags::readable), hard_disks.count()),
             hosts,
             away: away.map(|info| (info.id, format!("{}:{}", info.host, info.path))).collect(),
@@ -157,6 +167,15 @@ impl Map {
         peers.dedup_by(|a, b| a.address == b.address);
         peers
     }
+}
+
+fn has_ample_room<'a>(disks: impl Iterator<Item = &'a pb::BlockServiceInfo>) -> bool {
+    let mut surpluses = BTreeMap::<&str, i128>::new();
+    for disk in disks {
+        let surplus = i128::from(disk.available_bytes) - i128::from(disk.capacity_bytes) / AMPLE_SHARE;
+        *surpluses.entry(&disk.address).or_default() += surplus;
+    }
+    surpluses.values().all(|&surplus| surplus >= 0)
 }
 
 /// Clients spread over the hosts that serve a bucket.

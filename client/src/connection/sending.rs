@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use eggs_client_core::laggards::{End, Laggards};
 use eggs_client_core::layout::Layout;
 use eggs_client_core::pace::{Transfer, Wait};
 use eggs_client_core::write::WriteBlock;
@@ -19,6 +20,14 @@ use crate::connection::shared::Shared;
 const LONG_BLOCK_BYTES: u32 = 512 << 10;
 /// New spans avoid a host that was far behind for this long. Then one of them finds out again.
 const SLOW_FOR: Duration = Duration::from_secs(15);
+/// With short blocks it takes much longer to find out again.
+const SLOW_FOR_SHORT_BLOCKS: Duration = Duration::from_secs(90);
+/// A small cluster can do without a host only in a narrower layout, which janitors must code again. A short stall is not worth that, …
+const NARROWS_AFTER: Duration = Duration::from_secs(2);
+/// … unless the host was avoided within this time.
+const SUSPECT_FOR: Duration = Duration::from_secs(60);
+/// With fewer hosts, a span that leaves one out would not survive the loss of another.
+const HOSTS_MIN: usize = 3;
 /// About what a connection has taken of each block, and not sent yet.
 const BUFFERED_BYTES: u64 = 2 << 20;
 /// A connection that has sent less in a whole patience stands still.
@@ -28,8 +37,15 @@ const MOVING_BYTES_MIN: u64 = 64 << 10;
 pub(crate) struct Sending {
     /// With the bytes that their connections have taken.
     blocks: BTreeMap<BlockId, (BlockServiceId, Arc<AtomicUsize>)>,
-    /// The disks of the last host that was far behind, and when that was.
-    slow: Option<(Vec<u64>, Instant)>,
+    laggards: Laggards,
+    slow: Option<SlowHost>,
+}
+
+/// The last host that was far behind.
+#[derive(Debug)]
+struct SlowHost {
+    disks: Vec<u64>,
+    until: Instant,
 }
 
 /// A block counts as being sent until this is dropped.
@@ -86,16 +102,29 @@ impl Shared {
 
     /// For `NewBlocks.busy` of a new span.
     pub fn busy_disks(&self, layout: Layout) -> Vec<u64> {
-        let most = if layout.block_size() < LONG_BLOCK_BYTES { 0 } else { BUSY_DISKS_MAX };
+        let most = if is_long(layout) { BUSY_DISKS_MAX } else { 0 };
         self.sending.lock().blocks.values().take(most).map(|(disk, _)| disk.0).collect()
     }
 
     /// The disks that a new span should avoid because their host is slow.
     pub fn slow_disks(&self, layout: Layout) -> Vec<u64> {
-        let slow = self.sending.lock().slow.clone();
-        let slow = slow
-            .filter(|(_, since)| since.elapsed() < SLOW_FOR && can_spare_host(&self.map_at_hand(), layout));
-        slow.map(|(disks, _)| disks).unwrap_or_default()
+        let disks = self.sending.lock().slow_disks().to_vec();
+        let can_leave = || can_spare_host(&self.map_at_hand(), layout) || self.may_narrow(layout);
+        if !disks.is_empty() && can_leave() { disks } else { Vec::new() }
+    }
+
+    pub fn is_on_slow_host(&self, disk: BlockServiceId) -> bool {
+        self.sending.lock().slow_disks().contains(&disk.0)
+    }
+
+    /// Whether a span may get a narrower layout to do without a slow host. That takes more room until a janitor widens it. While another
+    /// host is silent, the slow one is needed.
+    pub fn may_narrow(&self, layout: Layout) -> bool {
+        let map = self.map_at_hand();
+        layout.fitting().is_some()
+            && map.writable_hosts >= HOSTS_MIN
+            && map.has_ample_room
+            && self.silent_disks().is_empty()
     }
 
     /// Has new blocks avoid the host of a disk. Returns false if the layout needs it, or if another host is slow already.
@@ -103,10 +132,39 @@ impl Shared {
         let map = self.map_at_hand();
         let slow = self.slow_disks(layout);
         let is_only = slow.is_empty() || slow.contains(&disk.0);
-        let disks = disks_of_host(&map, disk).filter(|_| is_only && can_spare_host(&map, layout));
+        let disks =
+            disks_of_host(&map, disk).filter(|_| is_only && is_long(layout) && can_spare_host(&map, layout));
         let Some(disks) = disks else { return false };
-        self.sending.lock().slow = Some((disks, Instant::now()));
+        self.sending.lock().avoid(disks, SLOW_FOR);
         true
+    }
+
+    /// A call with short blocks for the host of a disk was answered, or has timed out. `began` is by [`Shared::elapsed`].
+    pub fn short_write_ended(&self, disk: BlockServiceId, end: End, began: Duration) {
+        let map = self.map_at_hand();
+        let Some(peer) = map.service(disk).filter(|_| !map.is_bucket(disk)) else { return };
+        let now = self.elapsed();
+        let mut sending = self.sending.lock();
+        if sending.laggards.ended(&peer.address, end, began, now)
+            && let Some(disks) = disks_of_host(&map, disk)
+        {
+            sending.avoid(disks, SLOW_FOR_SHORT_BLOCKS);
+        }
+    }
+}
+
+impl Sending {
+    fn avoid(&mut self, disks: Vec<u64>, time: Duration) {
+        self.slow = Some(SlowHost { disks, until: Instant::now() + time });
+    }
+
+    fn slow_disks(&self) -> &[u64] {
+        self.slow.as_ref().filter(|slow| Instant::now() < slow.until).map_or(&[], |slow| &slow.disks)
+    }
+
+    fn was_slow(&self, disk: BlockServiceId) -> bool {
+        let recent = self.slow.as_ref().filter(|slow| Instant::now() < slow.until + SUSPECT_FOR);
+        recent.is_some_and(|slow| slow.disks.contains(&disk.0))
     }
 }
 
@@ -115,11 +173,16 @@ fn disks_of_host(map: &Map, one: BlockServiceId) -> Option<Vec<u64>> {
     Some(map.disks().filter(|(_, address)| address == host).map(|(disk, _)| disk).collect())
 }
 
-/// Whether a span can do without a host, and still survive the loss of another one.
+/// Whether the progress of its blocks shows how fast their hosts are.
+pub(crate) fn is_long(layout: Layout) -> bool {
+    layout.block_size() >= LONG_BLOCK_BYTES
+}
+
+/// Whether a span can do without a usual host in the layout that it has, and still survive the loss of another one.
 fn can_spare_host(map: &Map, layout: Layout) -> bool {
-    layout.fitting().is_some()
-        && layout.block_size() >= LONG_BLOCK_BYTES
-        && map.writable_hosts.saturating_sub(1) * layout.parity() >= layout.blocks()
+    let other_hosts = map.writable_hosts.saturating_sub(1);
+    let other_drives = map.writable_drives * other_hosts / map.writable_hosts.max(1);
+    layout.fitting().is_some() && other_drives.min(other_hosts * layout.parity()) >= layout.blocks()
 }
 
 /// Compares the blocks of one span while they are sent.
@@ -144,7 +207,7 @@ impl Race<'_> {
     }
 
     pub fn begin(&mut self, block: &WriteBlock) {
-        if block.attempt == 1 && can_spare_host(&self.map, self.layout) {
+        if block.attempt == 1 && is_long(self.layout) && self.layout.fitting().is_some() {
             let host_bytes_before = self.host_bytes(block.service);
             let runner =
                 Runner { disk: block.service, began: Instant::now(), host_bytes_before, result: None };
@@ -164,17 +227,22 @@ impl Race<'_> {
         let transfers =
             Vec::from_iter(self.runners.iter().map(|(&block, runner)| self.transfer(block, runner)));
         let behind = self.runners.values().zip(&transfers).filter(|(_, own)| own.is_far_behind(&transfers));
-        let (runner, _) = behind.min_by_key(|(_, own)| own.host_bytes)?;
+        let (runner, own) = behind.min_by_key(|(_, own)| own.host_bytes)?;
+        let is_early = own.took < NARROWS_AFTER && !self.shared.sending.lock().was_slow(runner.disk);
+        let may_narrow = !is_early && self.shared.may_narrow(self.layout);
+        if !may_narrow && !can_spare_host(&self.map, self.layout) {
+            return None;
+        }
         let disks = disks_of_host(&self.map, runner.disk)?;
         self.loser = Some(disks.clone());
         self.runners.clear();
         Some(disks)
     }
 
-    /// The shard has found other places, and avoided these disks. So new spans can do without the loser in the same layout.
+    /// The shard has found other places, and avoided these disks. So new spans can do without the loser, too.
     pub fn has_moved(&mut self, avoided: &[u64]) {
         if let Some(disks) = self.loser.take_if(|disks| disks.iter().all(|disk| avoided.contains(disk))) {
-            self.shared.sending.lock().slow = Some((disks, Instant::now()));
+            self.shared.sending.lock().avoid(disks, SLOW_FOR);
         }
     }
 

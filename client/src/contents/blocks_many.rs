@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use eggs_client_core::laggards::End;
 use eggs_client_core::read::FetchFailure;
 use eggs_proto::limits::MESSAGE_BYTES_MAX;
 use eggs_proto::pb::{self, fetched_range, proven_block};
@@ -125,6 +126,8 @@ impl Shared {
         let (patience, asked) = (patience.unwrap_or(self.options.block_timeout), blocks.len());
         let all_busy =
             |busy| vec![pb::ProvenBlock { result: Some(proven_block::Result::Error(busy)) }; asked];
+        let disk = blocks.first().map(|block| BlockServiceId(block.block_service));
+        let began = self.elapsed();
         let request = pb::WriteBlocksRequest { header: Some(self.header()), blocks };
         let writing = async {
             match peer.block_writes.for_call().call(&request).await? {
@@ -137,7 +140,13 @@ impl Shared {
                 }
             }
         };
-        let reply: pb::WriteBlocksReply = match tokio::time::timeout(patience, writing).await {
+        let ended = tokio::time::timeout(patience, writing).await;
+        // A broken connection says nothing about the speed of its host.
+        if let Some(disk) = disk.filter(|_| !matches!(ended, Ok(Err(_)))) {
+            let end = if ended.is_ok() { End::Answered } else { End::TimedOut };
+            self.short_write_ended(disk, end, began);
+        }
+        let reply: pb::WriteBlocksReply = match ended {
             Err(_) => return Err(silent(patience)),
             Ok(Err(status)) if status.code() == Code::ResourceExhausted => {
                 let (code, message) = (BlockError::Busy.code(), reason(&status));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::encode::Encoded;
+use eggs_client_core::laggards::End;
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::pb::proven_block::Result as Proven;
 use eggs_proto::{BlockError, ServiceError, pb};
@@ -16,6 +17,7 @@ use tokio::time::{Instant, timeout};
 use tracing::debug_span;
 
 use crate::SMALL_FILE_BYTES_MAX;
+use crate::connection::sending::is_long;
 use crate::connection::shared::Shared;
 use crate::contents::blocks::silent;
 use crate::contents::blocks_many::REQUEST_BYTES_MAX;
@@ -56,7 +58,11 @@ impl Shared {
     pub async fn write_parcel(self: &Arc<Self>, parcel: Parcel, span: &Encoded) -> Vec<Ended> {
         let blocks = match parcel {
             Parcel::Alone(block) => {
+                let began = self.elapsed();
                 let written = self.write_block(&block, &span.slices(block.index)).await;
+                if written.is_ok() && !is_long(span.layout) {
+                    self.short_write_ended(block.service, End::Answered, began);
+                }
                 return vec![(block, written)];
             }
             Parcel::Together(blocks) => blocks,

@@ -26,7 +26,7 @@ impl Shared {
         let takes = |disk| {
             if kind.mixes_classes() { map.writable(disk) } else { map.takes(disk, kind.storage_class) }
         };
-        let is_usable = |disk| takes(disk) && !self.is_silent(disk);
+        let is_usable = |disk| takes(disk) && !self.is_silent(disk) && !self.is_on_slow_host(disk);
         let taken = self.reservations.lock().take(kind, self.elapsed(), is_usable);
         self.give_back_soon(taken.unused);
         if taken.to_reserve > 0 {

@@ -17,7 +17,7 @@ use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
-use crate::connection::sending::Race;
+use crate::connection::sending::{Race, is_long};
 use crate::connection::shared::Shared;
 use crate::contents::blocks_together::{Ended, Parcel};
 use crate::error::{ClientError, Refusal, Result};
@@ -101,6 +101,21 @@ impl SpanWriter {
         WriteSpan::answered(blocks, &eden_reply(result, &self.what)?).map_err(ClientError::protocol)
     }
 
+    /// Begins the span again without a slow host. `None`: it needs that host, so its blocks keep their places.
+    async fn place_around(
+        &self,
+        machine: &WriteSpan,
+        encoded: &Encoded,
+        avoid: &[u64],
+    ) -> Result<Option<WriteSpan>> {
+        let blocks = machine.around_slow(encoded, avoid).filter(|_| self.shared.may_narrow(encoded.layout));
+        let Some(blocks) = blocks else { return Ok(None) };
+        match self.place_instead(encoded, &blocks).await {
+            Err(error) if lacks_disks(&error) => Ok(None),
+            placed => placed.map(Some),
+        }
+    }
+
     /// Returns the proofs.
     async fn write_all(
         &self,
@@ -111,6 +126,7 @@ impl SpanWriter {
         let _turn = self.shared.write_limit.turn().await;
         let (mut writing, mut look) = (FuturesUnordered::new(), pin!(sleep(LOOK_EVERY)));
         machine.silent(self.shared.silent_disks());
+        self.leave_slow_host(machine, encoded);
         let mut race = Race::new(&self.shared, encoded.layout);
         let mut alone = BTreeMap::<usize, AbortHandle>::new();
         let proofs = loop {
@@ -130,13 +146,18 @@ impl SpanWriter {
                     self.replaced(machine, result)?;
                 }
                 Some(WriteStep::Move { indexes, avoid }) => {
-                    match self.replace(machine, &indexes, &avoid).await? {
-                        result if is_refused(&result, ShardError::NoBlockServices) => machine.not_moved(),
-                        result => {
-                            tracing::debug!(file = %self.file, ?indexes, "a host is silent or slow; placing its blocks elsewhere");
-                            race.has_moved(&avoid);
-                            self.replaced(machine, result)?;
-                        }
+                    let result = self.replace(machine, &indexes, &avoid).await?;
+                    if !is_refused(&result, ShardError::NoBlockServices) {
+                        tracing::debug!(file = %self.file, ?indexes, "a host is silent or slow; placing its blocks elsewhere");
+                        race.has_moved(&avoid);
+                        self.replaced(machine, result)?;
+                    } else if let Some(other) = Box::pin(self.place_around(machine, encoded, &avoid)).await? {
+                        tracing::debug!(file = %self.file, "a host is slow; sending the span again without it");
+                        race.has_moved(&avoid);
+                        writing.clear();
+                        *machine = other;
+                    } else {
+                        machine.not_moved();
                     }
                 }
                 Some(WriteStep::Ready(proofs)) => break proofs,
@@ -169,6 +190,7 @@ impl SpanWriter {
                             if let Some(disks) = race.loser().filter(|_| self.offset == 0) {
                                 machine.slow(disks);
                             }
+                            self.leave_slow_host(machine, encoded);
                             look.set(sleep(LOOK_EVERY));
                         }
                     }
@@ -183,6 +205,13 @@ impl SpanWriter {
             partition.offer(file, machine.storage_class(), 0, encoded.bytes());
         }
         Ok(proofs)
+    }
+
+    /// Short blocks have no race. They move once other calls have shown that their host is slow.
+    fn leave_slow_host(&self, machine: &mut WriteSpan, encoded: &Encoded) {
+        if self.offset == 0 && !is_long(encoded.layout) {
+            machine.slow(self.shared.slow_disks(encoded.layout));
+        }
     }
 
     /// Certifies a span after a pause, so that the cluster counts it in what it can lose (SH-24). The writer does so again, so a

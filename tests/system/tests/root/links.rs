@@ -1,11 +1,11 @@
-//! Four hosts whose links are the limit (ADR 0087).
+//! Hosts whose links are the limit (ADR 0087).
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use eggs_client::{Client, CreateOptions};
 use eggs_proto::{InodeId, pb};
-use eggs_tests::{Hosts, HostsConfig, Network, bytes, runtime, scratch, until_upgraded};
+use eggs_tests::{Hosts, HostsConfig, Network, TOO_LONG, bytes, runtime, scratch, until_upgraded};
 use rustix::process::Signal;
 
 const HOSTS: usize = 4;
@@ -57,6 +57,40 @@ fn full_links_carry_each_byte_once_and_a_slow_host_is_left_out() {
             places.sort_unstable();
             assert_eq!(places, [0, 0, 1, 1, 2, 2]);
             assert!(read(&client, "/other").await == contents);
+        });
+        hosts.ctl().assert_clean();
+    });
+}
+
+#[test]
+fn three_hosts_leave_out_a_slow_one_and_widen_the_span_later() {
+    let folder = scratch();
+    let network = Arc::new(Network::new(3));
+    let config = HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(3) };
+    let mut hosts = Hosts::start(folder.path(), config);
+    network.on_client(|| {
+        runtime().block_on(async {
+            let client = hosts.client().await;
+            until_upgraded(&client).await;
+            // On a busy machine, a host could fall behind while its connection opens.
+            client.block_stats().await.unwrap();
+            network.limit(2, "eth0", MBIT / 8.0);
+            let contents = bytes(16 << 20, 3);
+            let file = client.make("/file").file(contents.clone()).await.unwrap().inode;
+            let mut places = host_of_block(&client, &hosts, file).await;
+            places.sort_unstable();
+            assert_eq!(places, [0, 0, 1, 1]);
+            assert_eq!(client.spans(file).await.unwrap()[0].blocks.as_ref().unwrap().parity, 2);
+            assert!(read(&client, "/file").await == contents);
+
+            network.limit(2, "eth0", 100.0 * MBIT);
+            hosts.launch(0, "janitor");
+            let began = Instant::now();
+            while host_of_block(&client, &hosts, file).await.len() < 6 {
+                assert!(began.elapsed() < TOO_LONG, "the span is still narrow");
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            assert!(read(&client, "/file").await == contents);
         });
         hosts.ctl().assert_clean();
     });
