@@ -55,9 +55,9 @@ pub use admin::history::{
 };
 pub use admin::invitation::{Invitation, Membership};
 pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountRoot, MountWarnings};
-pub use admin::share_links::{NewShareLink, ShareLink, ShareOptions};
 #[doc(hidden)]
-pub use admin::share_links::{in_url, needs_password};
+pub use admin::share_links::in_url;
+pub use admin::share_links::{NewShareLink, ShareLink, ShareOptions};
 pub use admin::space::{Room, Space};
 pub use admin::user_groups::UserGroup;
 pub use admin::users::{Account, ClusterRole, Expiry, Identity, UserSettings};

@@ -12,6 +12,7 @@ use crate::Client;
 use crate::admin::grants::stored_path;
 use crate::admin::users::random;
 use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::internal::Internal;
 use crate::types::Resolved;
 
 /// The random bytes of a token.
@@ -166,18 +167,24 @@ impl Client {
     /// For a client with the cluster secret: the link of a token, and the pass to read it with. `None`: it is unknown or has ended.
     #[doc(hidden)]
     pub async fn open_share_link(&self, token: &str) -> Result<Option<(pb::ShareLink, pb::Pass)>> {
-        self.open_share_link_with(token, "").await
+        Internal(self).open_share_link(token, "").await
+    }
+}
+
+impl Internal<'_> {
+    /// Whether the token of a share link opens it only together with a password.
+    pub fn needs_password(token: &str) -> bool {
+        token.ends_with(PASSWORD_MARK)
     }
 
-    /// The same for a link that may have a password. With a wrong one, the link is unknown.
-    #[doc(hidden)]
-    pub async fn open_share_link_with(
+    /// As [`Client::open_share_link`], for a link that may have a password. With a wrong one, the link is unknown.
+    pub async fn open_share_link(
         &self,
         token: &str,
         password: &str,
     ) -> Result<Option<(pb::ShareLink, pb::Pass)>> {
         let open = pb::OpenShareLink { token_hash: token_hash(token, password) };
-        let opened = if_found(self.shared.ask_registry(open).await)?;
+        let opened = if_found(self.0.shared.ask_registry(open).await)?;
         Ok(opened.and_then(|mut opened| opened.links.pop().zip(opened.pass)))
     }
 }
@@ -187,12 +194,6 @@ fn token_hash(token: &str, password: &str) -> Bytes {
     // No address can have a slash in its token.
     let whole = if password.is_empty() { token.to_owned() } else { format!("{token}/{password}") };
     Bytes::copy_from_slice(blake3::hash(whole.as_bytes()).as_bytes())
-}
-
-/// Whether the token of a share link opens it only together with a password.
-#[doc(hidden)]
-pub fn needs_password(token: &str) -> bool {
-    token.ends_with(PASSWORD_MARK)
 }
 
 /// A name as a part of the path of a URL.

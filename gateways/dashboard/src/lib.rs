@@ -14,8 +14,8 @@
 //! - **DB-3** A page of another site can neither read files nor change anything
 //!   (`other_sites_trigger_nothing`).
 //! - **DB-4** A browser never runs a stored file (`stored_files_are_no_pages`).
-//! - **DB-5** A share link shows only its file or its tree, and only while it lasts and its maker may read that
-//!   (`a_link_shows_its_tree_and_nothing_else`, `a_link_reads_as_its_maker_until_it_ends`).
+//! - **DB-5** A share link shows only its file or its tree, only with its password if it has one, and only while it lasts and its maker may read
+//!   that (`a_link_shows_its_tree_and_nothing_else`, `a_link_reads_as_its_maker_until_it_ends`).
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 

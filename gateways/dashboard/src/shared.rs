@@ -16,7 +16,7 @@ use axum::response::Response;
 use axum::routing::get;
 use bytes::Bytes;
 use data_encoding::BASE64;
-use eggs_client::needs_password;
+use eggs_client::internal::Internal;
 use eggs_daemon::server::SHARE_LINKS;
 use eggs_transfer::download::Chunks;
 use futures_util::{StreamExt as _, stream};
@@ -78,10 +78,11 @@ async fn answer(state: &Arc<Shared>, uri: &Uri, request: &HeaderMap) -> Result<R
     let mut parts = uri.path().trim_start_matches(SHARE_LINKS).split('/').filter(|part| !part.is_empty());
     let token = parts.next().unwrap_or_default();
     let names = Vec::from_iter(parts.map(decoded));
+    let needs_password = Internal::needs_password(token);
     // A browser may send the password of another link along.
-    let password = typed_password(request).filter(|_| needs_password(token)).unwrap_or_default();
+    let password = typed_password(request).filter(|_| needs_password).unwrap_or_default();
     let visit = match Visit::begin(state, token, &password).await {
-        Err(error) if error.code == Code::NotFound && needs_password(token) => {
+        Err(error) if error.code == Code::NotFound && needs_password => {
             return Ok(html::password_wanted(token));
         }
         visit => visit?,

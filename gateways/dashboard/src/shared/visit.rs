@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_client::internal::Internal;
 use eggs_client::{Entry, ListOptions, Metadata, Resolved, View};
 use eggs_proto::names::UPLOADS;
 use eggs_proto::{InodeId, Time, pb};
@@ -57,7 +58,8 @@ fn missing() -> Error {
 
 impl Visit {
     pub async fn begin(state: &Arc<Shared>, token: &str, password: &str) -> Result<Visit> {
-        let opened = state.passes.client().await?.open_share_link_with(token, password).await?;
+        let registry = state.passes.client().await?;
+        let opened = Internal(registry).open_share_link(token, password).await?;
         let (link, pass) = opened.ok_or_else(missing)?;
         let pass = state.secret.gate().open(&pass.text).ok_or_else(missing)?;
         let (client, connection) = state.holders.clients.of(Some(&pass)).await?;
