@@ -106,7 +106,8 @@ fn handles_outlast_caches_and_mounts_and_open_nothing_else() {
             .map(|handle| handle.read(here).unwrap_or_default());
         assert_eq!(read, ["kept", "a longer version", "renamed and saved", "linked", "", ""], "{event}");
         until("a directory outside is stale", TOO_LONG, || leaving.open(here, libc::O_RDONLY).err());
-        assert_eq!(below.read(here), None, "{event}");
+        // The mount believes for its `--meta-ttl` that the file's directory is inside.
+        until("a file below it is stale", TOO_LONG, || below.read(here).is_none().then_some(()));
         let listed = directory.open(here, libc::O_RDONLY).unwrap();
         let names = names(Path::new(&format!("/proc/self/fd/{}", listed.as_raw_fd())));
         assert_eq!(names, ["kept", "link", "linked", "replaced", "saved"], "{event}");
