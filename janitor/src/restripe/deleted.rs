@@ -30,7 +30,7 @@ pub(super) async fn let_follow(
         for target in page.iter().filter(|entry| entry.owned).map(|entry| InodeId(entry.target)) {
             if target.is_directory() {
                 way.push(context.upkeep.dead_entries(target));
-            } else if target.is_file() {
+            } else if target.is_file() && !target.is_link() {
                 unless_gone(make_fitted(context, claims, directory, target).await)?;
             }
         }

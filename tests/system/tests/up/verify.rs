@@ -195,6 +195,23 @@ fn why_explains_a_read_that_fails_up_to_there() {
 }
 
 #[test]
+fn a_restripe_ends_whatever_was_deleted() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    for directory in ["/kept", "/deleted"] {
+        ctl.ok(&format!("mkdir -p {directory}/directory"));
+        ctl.run_with(["put", "-", &format!("{directory}/file")], &bytes(100_000, 1)).ok();
+        ctl.ok(&format!("ln {directory}/file {directory}/link"));
+        ctl.ok(&format!("ln -s file {directory}/symlink"));
+    }
+    ctl.ok("rm -r /kept/link /kept/symlink /kept/directory /deleted");
+    let _ = ctl.run(["restripe", "/", "--wait"]).code(0);
+    assert_eq!(ctl.ok("cat /kept/file").stdout, bytes(100_000, 1));
+    up.stop();
+}
+
+#[test]
 fn policies_are_set_as_they_are_printed() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--disks", "6"]);
