@@ -262,11 +262,12 @@ async fn not_found(
     if options.recursive && client.resolve(path).await.is_ok_and(InodeId::is_directory) {
         return Error::of(path, error).with_hint(Hint::UndeleteAt);
     }
-    let above = path.parent();
-    match client.resolve(&above).await {
-        Err(gone) if gone.is_not_found() => {
-            Error::refused(&above, "was deleted, too").with_hint(Hint::UndeleteParent)
+    let mut above = path.parent();
+    while !above.is_root() && client.resolve(&above).await.is_err_and(|gone| gone.is_not_found()) {
+        if client.death_of(&above, options.at).await.is_ok() {
+            return Error::refused(&above, "was deleted, too").with_hint(Hint::UndeleteParent);
         }
-        _ => Error::of(path, error),
+        above = above.parent();
     }
+    Error::of(path, error)
 }

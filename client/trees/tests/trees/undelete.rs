@@ -14,6 +14,10 @@ async fn a_removed_tree_is_restored_as_a_dry_run_has_said() {
     world.trees.remove(&path("/d"), &RemoveOptions::new().recursive(true)).await.unwrap();
     let failed = world.trees.undelete(&path("/d/a"), &UndeleteOptions::new()).await.unwrap_err();
     assert_eq!((failed.error().hint(), failed.summary().inode), (Some(&Hint::UndeleteParent), None));
+    for (typed, hint) in [("/d/e/b", Some(&Hint::UndeleteParent)), ("/typo/e/b", None)] {
+        let failed = world.trees.undelete(&path(typed), &UndeleteOptions::new()).await.unwrap_err();
+        assert_eq!(failed.error().hint(), hint, "{typed}");
+    }
 
     let events = Arc::new(Mutex::new(Vec::new()));
     let seen = events.clone();

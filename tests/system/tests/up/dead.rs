@@ -43,7 +43,7 @@ fn a_tree_comes_back_as_it_was() {
         ctl.ok("rm -r /t/a");
         let gone = client.now();
         assert_eq!(ctl.names("/t"), [""; 0]);
-        ctl.refused("undelete /t/a/b/large", &["/t/a/b", "was deleted, too", "--at"]);
+        ctl.refused("undelete /t/a/b/large", &["/t/a: was deleted, too", "--at"]);
         let deleted = ctl.ok("ls --dead --deleted --json /t").json();
         assert_eq!(deleted.as_array().unwrap().len(), 1, "{deleted}");
         assert_eq!(deleted[0]["name"], "a");
