@@ -66,7 +66,7 @@ pub struct Up {
     /// A disk: an empty directory, as in /mnt/a or /mnt/a:HDD, or the new path of one that has moved. Can be repeated, and is
     /// remembered. Or a bucket beside the disks, as in s3://bucket/prefix:CLOUD: give that at every start, with its credentials in
     /// the environment
-    #[arg(long, value_name = "PATH[:CLASS]", value_parser = disk)]
+    #[arg(long, value_name = "PATH[:CLASS]", value_parser = disk, num_args = 1..)]
     disk: Vec<Disk>,
 
     /// The id of a disk of --disk that is permanently lost, so that a new one is made in its empty directory. Can be repeated
