@@ -45,7 +45,7 @@
 //!   that may have linked them is known to have had no effect. Unused ones are given back after a pause.
 //! - **CL-22** Time in which a host sends other answers does not make a fetch late. A block leaves a host that works only if its rest
 //!   would take three times as long as all of it on the span's other hosts, and then only for a place or a narrower layout that the
-//!   shard finds safe enough. Short blocks leave it only after a timeout, or after it has fallen behind twice.
+//!   shard finds safe enough. Short blocks leave it only after a timeout, or once its late calls have taken two seconds longer than its punctual ones.
 //! - **CL-30** Pieces from the wire are used only if together they have the size and CRC of their file. Offsets in the own spans of a
 //!   file with pieces are never applied to the spans that it has after a restripe.
 //! - **CL-31** The CRC of a piece follows from CRCs of the metadata and from checked cells. What a writer copies has that CRC, too.
@@ -95,6 +95,7 @@ pub mod retention;
 pub mod shared_holds;
 pub mod silence;
 pub mod single_shard;
+pub mod slow_host;
 pub mod snapshot_paths;
 pub mod span;
 pub mod verify;

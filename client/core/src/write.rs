@@ -286,10 +286,27 @@ impl WriteSpan {
     /// What to ask the shard to place after it has refused to move blocks off a slow host: the whole span without the disks in `avoid`.
     /// The answer names a narrower layout, and the blocks keep their places until the span is sent in that.
     ///
-    /// `None`: the host was silent, or the span could end in a bucket, which a slow host is no reason for.
+    /// `None`: the host was silent.
     pub fn around_slow(&self, encoded: &Encoded, avoid: &[u64]) -> Option<pb::NewBlocks> {
         let blocks = || pb::NewBlocks { avoid: avoid.to_vec(), ..self.again(encoded, Instead::OtherDisks) };
-        (self.is_leaving_slow && !self.spills).then(blocks)
+        self.is_leaving_slow.then(blocks)
+    }
+
+    /// Whether the shard has placed nothing, because the disks that it may use have no room.
+    pub fn is_left_to_bucket(&self) -> bool {
+        self.left_out == Some(Instead::Bucket)
+    }
+
+    /// A slow host is no reason to use the bucket. So if the span has found no room without its disks, it should be offered to them
+    /// again. Returns whether that is so.
+    pub fn returns_to(&mut self, slow: &[u64]) -> bool {
+        let has_avoided = self.avoided.iter().any(|disk| slow.contains(disk));
+        let returns = self.is_fitted && self.is_left_to_bucket() && has_avoided;
+        if returns {
+            self.avoided.retain(|disk| !slow.contains(disk));
+            self.left_out = Some(Instead::OtherDisks);
+        }
+        returns
     }
 
     /// The shard has refused [`WriteStep::Move`]. The blocks stay where they are, until they are written or fail. A span that can be
@@ -522,6 +539,21 @@ mod tests {
         slow.not_moved();
         slow.written(1, 1, "p1".into());
         assert_eq!(steps(&mut slow), [WriteStep::Ready(vec!["p0".into(), "p1".into()])]);
+    }
+
+    #[test]
+    fn a_slow_host_is_no_reason_to_use_the_bucket() {
+        let fitting = Some(pb::Fitting::default());
+        let left_out = |avoid| {
+            WriteSpan::new(&pb::NewBlocks { fitting, spills: true, avoid, ..new_blocks(2) }, &[]).unwrap()
+        };
+        let mut around_slow = left_out(vec![1, 2, 3]);
+        assert!(around_slow.returns_to(&[2, 3]));
+        assert_eq!((around_slow.instead(), around_slow.shunned()), (Some(Instead::OtherDisks), vec![1]));
+
+        let mut on_all_hosts = left_out(vec![1]);
+        assert!(!on_all_hosts.returns_to(&[2, 3]));
+        assert_eq!(on_all_hosts.instead(), Some(Instead::Bucket));
     }
 
     proptest! {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use eggs_client_core::slow_host::Writable;
 use eggs_client_core::width::Width;
 use eggs_proto::limits::{
     BLOCK_SERVICES_MAX, CLASS_CLOUD, CLASS_HDD, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS,
@@ -42,12 +43,7 @@ pub(crate) struct Map {
     /// Whether disks have the storage class of buckets.
     pub has_cloud_on_disks: bool,
     pub layouts: Option<pb::Layouts>,
-    /// The daemons with disks that take blocks.
-    pub writable_hosts: usize,
-    /// The drives of those disks.
-    pub writable_drives: usize,
-    /// Whether none of those daemons is nearly full.
-    pub has_ample_room: bool,
+    pub writable: Writable,
     pub width: Width,
     pub fetched: Instant,
 }
@@ -86,11 +82,13 @@ impl Map {
         };
         let hosts_with = |is| BTreeSet::from_iter(disks(is).map(|info| &info.address)).len();
         let hard_disks = disks(flags::readable).filter(|info| info.storage_class == u32::from(CLASS_HDD));
-        Map {
-            writable_hosts: hosts_with(flags::writable),
-            writable_drives: BTreeSet::from_iter(disks(flags::writable).map(pb::BlockServiceInfo::drive))
-                .len(),
+        let writable = Writable {
+            hosts: hosts_with(flags::writable),
+            drives: BTreeSet::from_iter(disks(flags::writable).map(pb::BlockServiceInfo::drive)).len(),
             has_ample_room: has_ample_room(disks(flags::writable)),
+        };
+        Map {
+            writable,
             width: Width::new(hosts_with(flags::readable), hard_disks.count()),
             hosts,
             away: away.map(|info| (info.id, format!("{}:{}", info.host, info.path))).collect(),
@@ -142,6 +140,10 @@ impl Map {
     /// Whether the registry would place new blocks on the service.
     pub fn writable(&self, service: BlockServiceId) -> bool {
         self.services.get(&service.0).is_some_and(|&(_, bits, _)| flags::writable(bits))
+    }
+
+    pub fn storage_class(&self, service: BlockServiceId) -> Option<u32> {
+        self.services.get(&service.0).map(|&(.., class)| class)
     }
 
     pub fn is_bucket(&self, service: BlockServiceId) -> bool {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use eggs_client_core::laggards::{End, Laggards};
+use eggs_client_core::laggards::{Call, Laggards};
 use eggs_client_core::layout::Layout;
 use eggs_client_core::pace::{Transfer, Wait};
+use eggs_client_core::slow_host::{SLOW_FOR, SLOW_FOR_SHORT_BLOCKS, SlowHost, is_long};
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::limits::BUSY_DISKS_MAX;
 use eggs_proto::{BlockId, BlockServiceId};
@@ -16,18 +17,6 @@ use eggs_wire::Channel;
 use crate::connection::map::Map;
 use crate::connection::shared::Shared;
 
-/// Shorter blocks disappear into buffers, so their progress shows nothing.
-const LONG_BLOCK_BYTES: u32 = 512 << 10;
-/// New spans avoid a host that was far behind for this long. Then one of them finds out again.
-const SLOW_FOR: Duration = Duration::from_secs(15);
-/// With short blocks it takes much longer to find out again.
-const SLOW_FOR_SHORT_BLOCKS: Duration = Duration::from_secs(90);
-/// A small cluster can do without a host only in a narrower layout, which janitors must code again. A short stall is not worth that, …
-const NARROWS_AFTER: Duration = Duration::from_secs(2);
-/// … unless the host was avoided within this time.
-const SUSPECT_FOR: Duration = Duration::from_secs(60);
-/// With fewer hosts, a span that leaves one out would not survive the loss of another.
-const HOSTS_MIN: usize = 3;
 /// About what a connection has taken of each block, and not sent yet.
 const BUFFERED_BYTES: u64 = 2 << 20;
 /// A connection that has sent less in a whole patience stands still.
@@ -37,15 +26,9 @@ const MOVING_BYTES_MIN: u64 = 64 << 10;
 pub(crate) struct Sending {
     /// With the bytes that their connections have taken.
     blocks: BTreeMap<BlockId, (BlockServiceId, Arc<AtomicUsize>)>,
-    laggards: Laggards,
-    slow: Option<SlowHost>,
-}
-
-/// The last host that was far behind.
-#[derive(Debug)]
-struct SlowHost {
-    disks: Vec<u64>,
-    until: Instant,
+    /// By storage class.
+    laggards: BTreeMap<u32, Laggards>,
+    slow: SlowHost,
 }
 
 /// A block counts as being sent until this is dropped.
@@ -108,23 +91,19 @@ impl Shared {
 
     /// The disks that a new span should avoid because their host is slow.
     pub fn slow_disks(&self, layout: Layout) -> Vec<u64> {
-        let disks = self.sending.lock().slow_disks().to_vec();
-        let can_leave = || can_spare_host(&self.map_at_hand(), layout) || self.may_narrow(layout);
+        let disks = self.sending.lock().slow.avoided_disks(self.elapsed()).to_vec();
+        let can_leave = || self.map_at_hand().writable.can_spare_host(layout) || self.may_narrow(layout);
         if !disks.is_empty() && can_leave() { disks } else { Vec::new() }
     }
 
-    pub fn is_on_slow_host(&self, disk: BlockServiceId) -> bool {
-        self.sending.lock().slow_disks().contains(&disk.0)
+    /// The disks of a host that new spans have avoided recently.
+    pub fn suspect_disks(&self) -> Vec<u64> {
+        self.sending.lock().slow.suspect_disks(self.elapsed()).to_vec()
     }
 
-    /// Whether a span may get a narrower layout to do without a slow host. That takes more room until a janitor widens it. While another
-    /// host is silent, the slow one is needed.
+    /// Whether a span may get a narrower layout to do without a slow host. While another host is silent, the slow one is needed.
     pub fn may_narrow(&self, layout: Layout) -> bool {
-        let map = self.map_at_hand();
-        layout.fitting().is_some()
-            && map.writable_hosts >= HOSTS_MIN
-            && map.has_ample_room
-            && self.silent_disks().is_empty()
+        self.map_at_hand().writable.may_narrow(layout) && self.silent_disks().is_empty()
     }
 
     /// Has new blocks avoid the host of a disk. Returns false if the layout needs it, or if another host is slow already.
@@ -132,57 +111,34 @@ impl Shared {
         let map = self.map_at_hand();
         let slow = self.slow_disks(layout);
         let is_only = slow.is_empty() || slow.contains(&disk.0);
-        let disks =
-            disks_of_host(&map, disk).filter(|_| is_only && is_long(layout) && can_spare_host(&map, layout));
-        let Some(disks) = disks else { return false };
-        self.sending.lock().avoid(disks, SLOW_FOR);
+        let can_leave = is_only && is_long(layout) && map.writable.can_spare_host(layout);
+        let Some(disks) = disks_of_host(&map, disk).filter(|_| can_leave) else { return false };
+        self.avoid(disks, SLOW_FOR);
         true
     }
 
-    /// A call with short blocks for the host of a disk was answered, or has timed out. `began` is by [`Shared::elapsed`].
-    pub fn short_write_ended(&self, disk: BlockServiceId, end: End, began: Duration) {
+    /// A call with short blocks for these disks of one host was answered, or has timed out. Its times are by [`Shared::elapsed`].
+    pub fn short_write_ended(&self, disks: &[BlockServiceId], call: Call) {
         let map = self.map_at_hand();
-        let Some(peer) = map.service(disk).filter(|_| !map.is_bucket(disk)) else { return };
-        let now = self.elapsed();
-        let mut sending = self.sending.lock();
-        if sending.laggards.ended(&peer.address, end, began, now)
-            && let Some(disks) = disks_of_host(&map, disk)
-        {
-            sending.avoid(disks, SLOW_FOR_SHORT_BLOCKS);
+        let Some(&disk) = disks.first().filter(|&&disk| !map.is_bucket(disk)) else { return };
+        let Some((peer, class)) = map.service(disk).zip(map.storage_class(disk)) else { return };
+        if disks.iter().any(|&other| map.storage_class(other) != Some(class)) {
+            return;
+        }
+        let is_slow = self.sending.lock().laggards.entry(class).or_default().record(&peer.address, call);
+        if is_slow && let Some(disks) = disks_of_host(&map, disk) {
+            self.avoid(disks, SLOW_FOR_SHORT_BLOCKS);
         }
     }
-}
 
-impl Sending {
-    fn avoid(&mut self, disks: Vec<u64>, time: Duration) {
-        self.slow = Some(SlowHost { disks, until: Instant::now() + time });
-    }
-
-    fn slow_disks(&self) -> &[u64] {
-        self.slow.as_ref().filter(|slow| Instant::now() < slow.until).map_or(&[], |slow| &slow.disks)
-    }
-
-    fn was_slow(&self, disk: BlockServiceId) -> bool {
-        let recent = self.slow.as_ref().filter(|slow| Instant::now() < slow.until + SUSPECT_FOR);
-        recent.is_some_and(|slow| slow.disks.contains(&disk.0))
+    fn avoid(&self, disks: Vec<u64>, time: Duration) {
+        self.sending.lock().slow = SlowHost::new(disks, self.elapsed() + time);
     }
 }
 
 fn disks_of_host(map: &Map, one: BlockServiceId) -> Option<Vec<u64>> {
     let host = &map.service(one)?.address;
     Some(map.disks().filter(|(_, address)| address == host).map(|(disk, _)| disk).collect())
-}
-
-/// Whether the progress of its blocks shows how fast their hosts are.
-pub(crate) fn is_long(layout: Layout) -> bool {
-    layout.block_size() >= LONG_BLOCK_BYTES
-}
-
-/// Whether a span can do without a usual host in the layout that it has, and still survive the loss of another one.
-fn can_spare_host(map: &Map, layout: Layout) -> bool {
-    let other_hosts = map.writable_hosts.saturating_sub(1);
-    let other_drives = map.writable_drives * other_hosts / map.writable_hosts.max(1);
-    layout.fitting().is_some() && other_drives.min(other_hosts * layout.parity()) >= layout.blocks()
 }
 
 /// Compares the blocks of one span while they are sent.
@@ -222,15 +178,25 @@ impl Race<'_> {
         }
     }
 
+    /// The disks that the span's blocks should leave. Short blocks have no race, and go by what other calls have shown.
+    pub fn slow_disks(&mut self) -> Vec<u64> {
+        if is_long(self.layout) {
+            self.loser().unwrap_or_default()
+        } else {
+            self.shared.slow_disks(self.layout)
+        }
+    }
+
     /// The disks of a host that is far behind. That ends the race.
-    pub fn loser(&mut self) -> Option<Vec<u64>> {
+    fn loser(&mut self) -> Option<Vec<u64>> {
         let transfers =
             Vec::from_iter(self.runners.iter().map(|(&block, runner)| self.transfer(block, runner)));
         let behind = self.runners.values().zip(&transfers).filter(|(_, own)| own.is_far_behind(&transfers));
         let (runner, own) = behind.min_by_key(|(_, own)| own.host_bytes)?;
-        let is_early = own.took < NARROWS_AFTER && !self.shared.sending.lock().was_slow(runner.disk);
-        let may_narrow = !is_early && self.shared.may_narrow(self.layout);
-        if !may_narrow && !can_spare_host(&self.map, self.layout) {
+        let now = self.shared.elapsed();
+        let is_worth_it = self.shared.sending.lock().slow.is_worth_narrowing(runner.disk, own.took, now);
+        let may_narrow = is_worth_it && self.shared.may_narrow(self.layout);
+        if !may_narrow && !self.map.writable.can_spare_host(self.layout) {
             return None;
         }
         let disks = disks_of_host(&self.map, runner.disk)?;
@@ -242,7 +208,7 @@ impl Race<'_> {
     /// The shard has found other places, and avoided these disks. So new spans can do without the loser, too.
     pub fn has_moved(&mut self, avoided: &[u64]) {
         if let Some(disks) = self.loser.take_if(|disks| disks.iter().all(|disk| avoided.contains(disk))) {
-            self.shared.sending.lock().avoid(disks, SLOW_FOR);
+            self.shared.avoid(disks, SLOW_FOR);
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client_core::laggards::End;
+use eggs_client_core::laggards::{Call, End};
 use eggs_client_core::read::FetchFailure;
 use eggs_proto::limits::MESSAGE_BYTES_MAX;
 use eggs_proto::pb::{self, fetched_range, proven_block};
@@ -126,25 +126,24 @@ impl Shared {
         let (patience, asked) = (patience.unwrap_or(self.options.block_timeout), blocks.len());
         let all_busy =
             |busy| vec![pb::ProvenBlock { result: Some(proven_block::Result::Error(busy)) }; asked];
-        let disk = blocks.first().map(|block| BlockServiceId(block.block_service));
+        let disks = Vec::from_iter(blocks.iter().map(|block| BlockServiceId(block.block_service)));
+        let bytes = blocks.iter().map(|block| block.data.len() as u32).sum();
         let began = self.elapsed();
         let request = pb::WriteBlocksRequest { header: Some(self.header()), blocks };
         let writing = async {
             match peer.block_writes.for_call().call(&request).await? {
                 Some(reply) => Ok(reply),
                 None => {
-                    let channel = peer
-                        .transfers
-                        .for_bytes(request.blocks.iter().map(|block| block.data.len() as u32).sum());
+                    let channel = peer.transfers.for_bytes(bytes);
                     Box::pin(client(channel).write_many(request)).await.map(Response::into_inner)
                 }
             }
         };
         let ended = tokio::time::timeout(patience, writing).await;
         // A broken connection says nothing about the speed of its host.
-        if let Some(disk) = disk.filter(|_| !matches!(ended, Ok(Err(_)))) {
+        if !matches!(ended, Ok(Err(_))) {
             let end = if ended.is_ok() { End::Answered } else { End::TimedOut };
-            self.short_write_ended(disk, end, began);
+            self.short_write_ended(&disks, Call { bytes, began, ended: self.elapsed(), end });
         }
         let reply: pb::WriteBlocksReply = match ended {
             Err(_) => return Err(silent(patience)),

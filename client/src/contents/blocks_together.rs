@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::encode::Encoded;
-use eggs_client_core::laggards::End;
+use eggs_client_core::laggards::{Call, End};
+use eggs_client_core::slow_host::is_long;
 use eggs_client_core::write::WriteBlock;
 use eggs_proto::pb::proven_block::Result as Proven;
 use eggs_proto::{BlockError, ServiceError, pb};
@@ -17,7 +18,6 @@ use tokio::time::{Instant, timeout};
 use tracing::debug_span;
 
 use crate::SMALL_FILE_BYTES_MAX;
-use crate::connection::sending::is_long;
 use crate::connection::shared::Shared;
 use crate::contents::blocks::silent;
 use crate::contents::blocks_many::REQUEST_BYTES_MAX;
@@ -61,7 +61,8 @@ impl Shared {
                 let began = self.elapsed();
                 let written = self.write_block(&block, &span.slices(block.index)).await;
                 if written.is_ok() && !is_long(span.layout) {
-                    self.short_write_ended(block.service, End::Answered, began);
+                    let call = Call { bytes: block.size, began, ended: self.elapsed(), end: End::Answered };
+                    self.short_write_ended(&[block.service], call);
                 }
                 return vec![(block, written)];
             }

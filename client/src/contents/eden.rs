@@ -119,10 +119,7 @@ impl Prepared {
                 blocks.avoid = shared.avoided(*storage_class, needed, failed);
                 blocks.busy = shared.busy_disks(encoded.layout);
                 blocks.spills = spills && *storage_class != CLASS_CLOUD && shared.map_at_hand().has_bucket;
-                // A slow host is no reason to use the bucket.
-                if !blocks.spills {
-                    blocks.avoid.extend(shared.slow_disks(encoded.layout));
-                }
+                blocks.avoid.extend(shared.slow_disks(encoded.layout));
                 (new_span::Body::Blocks(blocks.clone()), Some(blocks))
             }
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use eggs_client_core::layout::Layout;
 use eggs_client_core::reservations::{IDLE, Kind, Reservation};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, ShardId, pb};
@@ -18,7 +19,12 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 impl Shared {
     /// Places for a file that is about to be written in `directory`, if some are in stock.
-    pub fn take_places(self: &Arc<Self>, kind: Kind, directory: InodeId) -> Option<Reservation> {
+    pub fn take_places(
+        self: &Arc<Self>,
+        kind: Kind,
+        layout: Layout,
+        directory: InodeId,
+    ) -> Option<Reservation> {
         let map = self.map();
         if !map.has_level_needs {
             return None;
@@ -26,7 +32,8 @@ impl Shared {
         let takes = |disk| {
             if kind.mixes_classes() { map.writable(disk) } else { map.takes(disk, kind.storage_class) }
         };
-        let is_usable = |disk| takes(disk) && !self.is_silent(disk) && !self.is_on_slow_host(disk);
+        let slow = self.slow_disks(layout);
+        let is_usable = |disk| takes(disk) && !self.is_silent(disk) && !slow.contains(&disk.0);
         let taken = self.reservations.lock().take(kind, self.elapsed(), is_usable);
         self.give_back_soon(taken.unused);
         if taken.to_reserve > 0 {

@@ -17,7 +17,7 @@ use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
-use crate::connection::sending::{Race, is_long};
+use crate::connection::sending::Race;
 use crate::connection::shared::Shared;
 use crate::contents::blocks_together::{Ended, Parcel};
 use crate::error::{ClientError, Refusal, Result};
@@ -52,6 +52,14 @@ pub(crate) struct Written {
     pub avoid: Vec<u64>,
 }
 
+/// What a span does about a host that is far behind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SlowHost {
+    Avoided,
+    /// Without it the span would go to the bucket.
+    Needed,
+}
+
 impl SpanWriter {
     /// `unsent`: blocks that the machine has asked for already.
     pub async fn run(
@@ -60,10 +68,14 @@ impl SpanWriter {
         mut encoded: Encoded,
         unsent: Vec<WriteBlock>,
     ) -> Result<Written> {
-        let mut outcome = self.write_all(&mut machine, &encoded, unsent).await;
+        let mut slow_host = SlowHost::Avoided;
+        let mut outcome = self.write_all(&mut machine, &encoded, unsent, slow_host).await;
         let mut avoid = Vec::from_iter(machine.avoid().map(|service| service.0));
         let mut returns = 0;
         for _ in 0..TRIES_MAX {
+            if slow_host == SlowHost::Avoided && machine.returns_to(&self.shared.suspect_disks()) {
+                slow_host = SlowHost::Needed;
+            }
             let Some(instead) = machine.instead().filter(|_| outcome.as_ref().is_err_and(lacks_disks)) else {
                 break;
             };
@@ -80,7 +92,7 @@ impl SpanWriter {
                 placed = Box::pin(self.place_instead(&encoded, &blocks)).await;
             }
             machine = placed?;
-            outcome = Box::pin(self.write_all(&mut machine, &encoded, Vec::new())).await;
+            outcome = Box::pin(self.write_all(&mut machine, &encoded, Vec::new(), slow_host)).await;
             avoid.extend(machine.avoid().map(|service| service.0));
         }
         Ok(Written { proofs: outcome?, encoded, avoid })
@@ -112,7 +124,7 @@ impl SpanWriter {
         let Some(blocks) = blocks else { return Ok(None) };
         match self.place_instead(encoded, &blocks).await {
             Err(error) if lacks_disks(&error) => Ok(None),
-            placed => placed.map(Some),
+            placed => Ok(Some(placed?).filter(|other| !other.is_left_to_bucket())),
         }
     }
 
@@ -122,12 +134,17 @@ impl SpanWriter {
         machine: &mut WriteSpan,
         encoded: &Encoded,
         mut unsent: Vec<WriteBlock>,
+        slow_host: SlowHost,
     ) -> Result<Vec<Bytes>> {
         let _turn = self.shared.write_limit.turn().await;
         let (mut writing, mut look) = (FuturesUnordered::new(), pin!(sleep(LOOK_EVERY)));
         machine.silent(self.shared.silent_disks());
-        self.leave_slow_host(machine, encoded);
+        // An eden file lists only so many replaced blocks, and a long one needs them for failures.
+        let may_leave = self.offset == 0 && slow_host == SlowHost::Avoided;
         let mut race = Race::new(&self.shared, encoded.layout);
+        if may_leave {
+            machine.slow(race.slow_disks());
+        }
         let mut alone = BTreeMap::<usize, AbortHandle>::new();
         let proofs = loop {
             match machine.poll() {
@@ -186,11 +203,9 @@ impl SpanWriter {
                         () = &mut look => {
                             self.shared.probe(machine.awaited());
                             machine.silent(self.shared.silent_disks());
-                            // An eden file lists only so many replaced blocks, and a long one needs them for failures.
-                            if let Some(disks) = race.loser().filter(|_| self.offset == 0) {
-                                machine.slow(disks);
+                            if may_leave {
+                                machine.slow(race.slow_disks());
                             }
-                            self.leave_slow_host(machine, encoded);
                             look.set(sleep(LOOK_EVERY));
                         }
                     }
@@ -205,13 +220,6 @@ impl SpanWriter {
             partition.offer(file, machine.storage_class(), 0, encoded.bytes());
         }
         Ok(proofs)
-    }
-
-    /// Short blocks have no race. They move once other calls have shown that their host is slow.
-    fn leave_slow_host(&self, machine: &mut WriteSpan, encoded: &Encoded) {
-        if self.offset == 0 && !is_long(encoded.layout) {
-            machine.slow(self.shared.slow_disks(encoded.layout));
-        }
     }
 
     /// Certifies a span after a pause, so that the cluster counts it in what it can lose (SH-24). The writer does so again, so a

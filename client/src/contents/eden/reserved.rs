@@ -50,7 +50,8 @@ impl EdenFile {
         let Some(kind) = Kind::of(self.directory.shard(), storage).filter(|_| is_plain) else {
             return Ok(None);
         };
-        let Some(reservation) = shared.take_places(kind, self.directory) else { return Ok(None) };
+        let Storage::Blocks { layout, .. } = storage else { return Ok(None) };
+        let Some(reservation) = shared.take_places(kind, layout, self.directory) else { return Ok(None) };
         let begun = Unpublished::of(shared, reservation.file, reservation.cookie, shared.elapsed())?;
         Ok(Some(Places { kind, reservation, begun }))
     }

@@ -96,6 +96,34 @@ fn three_hosts_leave_out_a_slow_one_and_widen_the_span_later() {
     });
 }
 
+#[test]
+fn a_writer_of_one_small_file_after_the_other_leaves_a_slow_host() {
+    let folder = scratch();
+    let network = Arc::new(Network::new(HOSTS));
+    let config = HostsConfig { network: Some(Arc::clone(&network)), replicas: 3, ..HostsConfig::new(HOSTS) };
+    let hosts = Hosts::start(folder.path(), config);
+    network.on_client(|| {
+        runtime().block_on(async {
+            let client = hosts.client().await;
+            until_upgraded(&client).await;
+            network.limit(LAST, "eth0", MBIT / 2.0);
+            let (began, mut without) = (Instant::now(), 0);
+            for number in 0.. {
+                let (path, contents) = (format!("/{number}"), bytes(600 << 10, number));
+                let file = client.make(&path).file(contents.clone()).await.unwrap().inode;
+                let has_left = !host_of_block(&client, &hosts, file).await.contains(&LAST);
+                without = if has_left { without + 1 } else { 0 };
+                if without == 20 {
+                    return assert!(read(&client, &path).await == contents);
+                }
+                assert!(began.elapsed() < TOO_LONG, "file {number} is still on the slow host");
+            }
+        });
+        network.limit(LAST, "eth0", 100.0 * MBIT);
+        hosts.ctl().assert_clean();
+    });
+}
+
 /// Spans join their file during a pause, around one of zeros, and at its end.
 async fn write_many_spans(client: &Client, contents: &[u8]) {
     let contents = [&contents[..6 << 20], &vec![0; 1 << 20], &contents[..3_500_000]].concat();

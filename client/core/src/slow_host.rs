@@ -1,0 +1,114 @@
+//! Which host a client's new blocks avoid, and whether a span can do without it (CL-22). Only one host is avoided at a time.
+//!
+//! Times are counted from any one instant that the driver chooses.
+
+use std::time::Duration;
+
+use eggs_proto::BlockServiceId;
+
+use crate::layout::Layout;
+
+/// Shorter blocks disappear into buffers, so their progress shows nothing.
+const LONG_BLOCK_BYTES: u32 = 512 << 10;
+/// New spans avoid a host that was far behind for this long. Then one of them finds out again.
+pub const SLOW_FOR: Duration = Duration::from_secs(15);
+/// With short blocks it takes much longer to find out again.
+pub const SLOW_FOR_SHORT_BLOCKS: Duration = Duration::from_secs(90);
+/// A small cluster can do without a host only in a narrower layout, which janitors must code again. A short stall is not worth that, …
+const NARROWS_AFTER: Duration = Duration::from_secs(2);
+/// … unless the host was avoided within this time.
+const SUSPECT_FOR: Duration = Duration::from_secs(60);
+/// With fewer hosts, a span that leaves one out would not survive the loss of another.
+const HOSTS_MIN: usize = 3;
+
+/// Whether the progress of its blocks shows how fast their hosts are.
+pub fn is_long(layout: Layout) -> bool {
+    layout.block_size() >= LONG_BLOCK_BYTES
+}
+
+/// The daemons with disks that take blocks.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Writable {
+    pub hosts: usize,
+    pub drives: usize,
+    /// Whether none of them is nearly full.
+    pub has_ample_room: bool,
+}
+
+impl Writable {
+    /// Whether a span can do without a usual host in the layout that it has, and still survive the loss of another one.
+    pub fn can_spare_host(self, layout: Layout) -> bool {
+        let other_hosts = self.hosts.saturating_sub(1);
+        let other_drives = self.drives * other_hosts / self.hosts.max(1);
+        layout.fitting().is_some() && other_drives.min(other_hosts * layout.parity()) >= layout.blocks()
+    }
+
+    /// Whether a span may get a narrower layout to do without a host. That takes more room until a janitor widens it.
+    pub fn may_narrow(self, layout: Layout) -> bool {
+        layout.fitting().is_some() && self.hosts >= HOSTS_MIN && self.has_ample_room
+    }
+}
+
+/// The last host that was far behind.
+#[derive(Debug, Default)]
+pub struct SlowHost {
+    disks: Vec<u64>,
+    until: Duration,
+}
+
+impl SlowHost {
+    pub fn new(disks: Vec<u64>, until: Duration) -> SlowHost {
+        SlowHost { disks, until }
+    }
+
+    /// Its disks, also for a while after they were avoided.
+    pub fn suspect_disks(&self, now: Duration) -> &[u64] {
+        if now < self.until + SUSPECT_FOR { &self.disks } else { &[] }
+    }
+
+    pub fn avoided_disks(&self, now: Duration) -> &[u64] {
+        if now < self.until { &self.disks } else { &[] }
+    }
+
+    /// Whether a block that is far behind after `took` justifies a narrower layout.
+    pub fn is_worth_narrowing(&self, disk: BlockServiceId, took: Duration, now: Duration) -> bool {
+        self.suspect_disks(now).contains(&disk.0) || took >= NARROWS_AFTER
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_proto::pb::{Fit, Fitting};
+
+    use super::*;
+
+    #[test]
+    fn a_span_leaves_a_host_out_only_if_the_others_can_keep_it_safe() {
+        let exact = Layout::choose(1 << 20, 4, 2, 1 << 18).unwrap();
+        let fitted = exact.with_fitting(Some(Fitting { fit: Fit::InClass.into(), ..Fitting::default() }));
+        for (what, (hosts, drives, has_ample_room), layout, expected) in [
+            ("four hosts", (4, 12, true), fitted, (true, true)),
+            ("three hosts", (3, 9, true), fitted, (false, true)),
+            ("six hosts with one drive each", (6, 6, true), fitted, (false, true)),
+            ("three hosts, one nearly full", (3, 9, false), fitted, (false, false)),
+            ("two hosts", (2, 12, true), fitted, (false, false)),
+            ("a layout that a policy sets", (12, 36, true), exact, (false, false)),
+        ] {
+            let writable = Writable { hosts, drives, has_ample_room };
+            assert_eq!((writable.can_spare_host(layout), writable.may_narrow(layout)), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn a_host_is_avoided_for_a_while_and_then_stays_suspect() {
+        let seconds = Duration::from_secs;
+        let slow = SlowHost::new(vec![1, 2], seconds(15));
+        assert_eq!(slow.avoided_disks(seconds(14)), [1, 2]);
+        assert!(slow.avoided_disks(seconds(15)).is_empty());
+        for (disk, took, now, expected) in
+            [(1, 1, 20, true), (3, 1, 20, false), (1, 1, 80, false), (3, 2, 80, true)]
+        {
+            assert_eq!(slow.is_worth_narrowing(BlockServiceId(disk), seconds(took), seconds(now)), expected);
+        }
+    }
+}
