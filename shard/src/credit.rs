@@ -77,7 +77,7 @@ impl Credit {
         Ok(())
     }
 
-    /// Runs on the consensus thread, just before `command` is proposed.
+    /// Call this while `command` is prepared.
     pub fn admit(
         &self,
         (shard, view): (ShardId, &dyn Table),

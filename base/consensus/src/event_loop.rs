@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use eggs_consensus_core::reads::Reads;
 use eggs_consensus_core::{
-    Answer, BegunTurn, FinishedJob, GroupError, GroupId, Now, PeerBatch, ProposalId, ReadTicket, Role,
-    StorageError, Ticks, Turn,
+    Answer, BegunTurn, Crew, FinishedJob, GroupError, GroupId, Job, Now, PeerBatch, ProposalId, ReadTicket,
+    Role, StorageError, Ticks, Turn,
 };
 use eggs_daemon::watchdog::Pulse;
 use eggs_machine::group::{self, Applied as GroupApplied};
@@ -15,6 +15,7 @@ use eggs_proto::StoreId;
 
 pub(crate) use self::idle::IdleState;
 use crate::any_machine::AnyEffect;
+use crate::crew::{self, CROWD};
 use crate::error::ConsensusError;
 use crate::event::Event;
 use crate::inbox::{Mail, Notices};
@@ -31,11 +32,13 @@ mod bulk;
 mod idle;
 mod log_reads;
 mod log_space;
+mod reads;
 mod requests;
+mod writes;
 
 /// A longer run of commands is applied by a worker. This one takes about half a millisecond, ten times the way there and back.
 const SHORT_RUN_BYTES: u64 = 8 << 10;
-/// Bytes of commands and of peers' messages that are taken in before a turn. They become one write of the
+/// Bytes of peers' messages that are taken in before a turn. With the proposed commands they become one write of the
 /// log, which must stay below 2 GiB in raft-engine.
 const BYTES_PER_TURN: usize = 64 << 20;
 /// How often to look whether a snapshot of another store is installed.
@@ -117,7 +120,7 @@ impl EventLoop {
         runtime: tokio::runtime::Handle,
         on_event: OnEvent,
     ) -> Self {
-        replicas.use_jobs(SHORT_RUN_BYTES);
+        use_threads(&mut replicas);
         shared.set_unchecked(replicas.starting());
         EventLoop {
             name: shared.name,
@@ -257,7 +260,7 @@ impl EventLoop {
         self.job_results = mpsc::channel();
         let roles;
         (self.replicas, roles) = open()?;
-        self.replicas.use_jobs(SHORT_RUN_BYTES);
+        use_threads(&mut self.replicas);
         self.shared.set_unchecked(self.replicas.starting());
         self.begin(roles);
         Ok(self)
@@ -266,7 +269,7 @@ impl EventLoop {
     /// Handles a read on the caller's thread. Returns whether the consensus thread has something to do now.
     pub(crate) fn read_while_idle(&mut self, request: Message) -> bool {
         self.pass_time();
-        self.take(request);
+        self.take([request]);
         self.has_work()
     }
 
@@ -410,9 +413,8 @@ impl EventLoop {
         for ended in self.reads.lost(&turn.lost) {
             self.finish(ended);
         }
-        for waiting in self.reads.confirmed(&turn.confirmed) {
-            self.go_on(waiting, Vec::new());
-        }
+        let confirmed = self.reads.confirmed(&turn.confirmed);
+        self.go_on(confirmed.into_iter().map(|waiting| (waiting, Vec::new())).collect());
     }
 
     fn role(&mut self, group: GroupId, role: Role) {
@@ -543,6 +545,15 @@ impl EventLoop {
         drop(snapshots);
         state.close().map_err(of_store)
     }
+}
+
+fn use_threads(replicas: &mut FileReplicas) {
+    replicas.use_jobs(SHORT_RUN_BYTES);
+    replicas.use_crew(Crew {
+        threads: crew::threads() as u64,
+        entries_min: CROWD,
+        run: |jobs| crew::share(jobs, Job::run),
+    });
 }
 
 /// For an error that is of no particular group.

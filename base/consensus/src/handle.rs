@@ -39,8 +39,8 @@ impl fmt::Debug for Handle {
 impl Handle {
     /// Replicates a command and returns the machine's reply.
     ///
-    /// `prepare` runs on the consensus thread of the leader, on the state just before the proposal, and makes
-    /// the choices. If it returns `Err(bytes)`, the answer is `Refused` with these bytes, and nothing is
+    /// `prepare` runs in a turn of the leader, on the state just before the proposal, and makes the choices. Writes to other groups
+    /// may be prepared at the same time. If it returns `Err(bytes)`, the answer is `Refused` with these bytes, and nothing is
     /// logged. A repeated (session, sequence) gets its first reply without being prepared again. While the first
     /// attempt is on its way, a refusal becomes `Busy`.
     pub async fn write(
@@ -88,8 +88,8 @@ impl Handle {
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
-    /// Runs `read` on the consensus thread. What it sees with [`Views::get`] is linearizable, for all groups
-    /// that it asks for.
+    /// Runs `read` in a turn, perhaps beside other reads, and before writes that are not answered yet. What it sees with [`Views::get`] is
+    /// linearizable, for all groups that it asks for.
     ///
     /// `groups` are confirmed first: this store leads them (otherwise the error is `NotLeader`), and their
     /// state is at least as recent as this call. If `read` asks for other groups that are led here, those are

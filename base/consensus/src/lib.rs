@@ -46,12 +46,15 @@
 //! - **CS-9** A state is removed to make room only after every byte of the log and of the snapshots was verified.
 //! - **CS-10** A view of a group keeps its rows, whatever is applied or written after it was taken.
 //! - **CS-11** Bulk writes are proposed only while few others are on their way, and their group's changes fit into memory.
+//! - **CS-12** While the crew reads, prepares or applies, the consensus thread does nothing else. Only one thread of the crew has the
+//!   writes of a group, in their order, and no read runs between the preparing of a write and its proposal.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod any_machine;
 mod cause;
 mod clock;
+mod crew;
 mod directories;
 mod error;
 mod event;

@@ -35,6 +35,7 @@ use crate::panics::catch_panic;
 mod ahead;
 mod check;
 mod disk;
+mod parts;
 pub(crate) mod records;
 pub(crate) mod written;
 
@@ -390,6 +391,16 @@ impl LogStore for LogFiles {
             tracing::error!(host = self.labels.kind, %group, low, high, %error, "entries of the log cannot be read");
             failed(error)
         })
+    }
+
+    fn many_entries(
+        &self,
+        group: GroupId,
+        low: u64,
+        high: u64,
+        max_bytes: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
+        parts::entries(self, group, low, high, max_bytes)
     }
 
     fn write(&self, mut writes: Vec<LogWrite>) -> Result<(), StorageError> {

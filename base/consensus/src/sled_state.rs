@@ -5,7 +5,7 @@
 //! state/pages/          the pages of each group
 //! ```
 //!
-//! The consensus thread only adds changes to memory. Workers check a group after a start ([`check`]), and write its changes together with
+//! A turn only adds changes to memory. Workers check a group after a start ([`check`]), and write its changes together with
 //! its applied row ([`write`]), so a crash leaves an earlier state of it. One worker at a time has a group.
 
 mod cache;
@@ -40,6 +40,7 @@ use self::stored::Stored;
 pub(crate) use self::view::View;
 use self::write::Plan;
 use crate::cause::is_refusal;
+use crate::crew;
 use crate::space::Space;
 use crate::workers::{self, UPKEEP, Wake};
 
@@ -61,6 +62,8 @@ const WRITE_AFTER: Duration = Duration::from_secs(5);
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 /// … until there are this many bytes, because memory is bounded too.
 const FULL_BYTES_MAX: usize = 256 << 20;
+/// To store this many rows takes about as long as a read.
+const ROWS_PER_OPERATION: usize = 12;
 /// How long a stop waits for a view that keeps changes from being written. The log has them.
 const VIEW_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -209,6 +212,19 @@ impl SledState {
         self.full_until = None;
         self.groups.values_mut().for_each(|group| group.is_tight = true);
         self.due = self.groups.iter().filter(|(_, group)| group.is_checked).map(|(&id, _)| id).collect();
+    }
+
+    /// Counts the changes that a group has just got, and plans their write.
+    fn note_changes(&mut self, id: GroupId, bytes_before: usize) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        self.bytes = self.bytes + group.bytes() - bytes_before;
+        if group.recent.since.is_none() {
+            self.changed.push_back((*group.recent.since.insert(Instant::now()), id));
+        }
+        if group.recent.bytes >= self.bytes_max / GROUP_SHARE || group.recent.deletions >= GROUP_DELETIONS_MAX
+        {
+            self.make_due(id);
+        }
     }
 
     fn make_due(&mut self, id: GroupId) {
@@ -382,22 +398,24 @@ impl StateStore for SledState {
     }
 
     fn commit(&mut self, commits: Vec<GroupCommit>) -> Result<(), StorageError> {
+        let rows: usize = commits.iter().map(|commit| commit.batch.changes.len()).sum();
+        let mut waiting = BTreeMap::<GroupId, Vec<GroupCommit>>::new();
         for commit in commits {
-            let id = commit.group;
-            let Some(group) = self.groups.get_mut(&id).filter(|group| group.is_checked) else {
-                return Err(StorageError::new(format!("the state of {id} was never checked")));
-            };
-            self.bytes -= group.bytes();
-            group.commit(commit);
-            self.bytes += group.bytes();
-            if group.recent.since.is_none() {
-                self.changed.push_back((*group.recent.since.insert(Instant::now()), id));
+            if !self.is_checked(commit.group) {
+                return Err(StorageError::new(format!("the state of {} was never checked", commit.group)));
             }
-            if group.recent.bytes >= self.bytes_max / GROUP_SHARE
-                || group.recent.deletions >= GROUP_DELETIONS_MAX
-            {
-                self.make_due(id);
-            }
+            waiting.entry(commit.group).or_default().push(commit);
+        }
+        let Some((&first, &last)) = waiting.keys().min().zip(waiting.keys().max()) else { return Ok(()) };
+        let groups = self.groups.range_mut(first..=last);
+        let parts = groups.filter_map(|(&id, group)| Some((id, group, waiting.remove(&id)?))).collect();
+        let changed = crew::map(parts, rows / ROWS_PER_OPERATION, |(id, group, commits)| {
+            let bytes_before = group.bytes();
+            commits.into_iter().for_each(|commit| group.commit(commit));
+            (id, bytes_before)
+        });
+        for (id, bytes_before) in changed {
+            self.note_changes(id, bytes_before);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What a read sees: all groups on the consensus thread, or one kept group on a worker, where nothing waits behind it.
+//! What a read sees: all groups within a turn, or one kept group on a worker, where nothing waits behind it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -82,7 +82,7 @@ impl Kept {
         Kept { group, view, is_led, is_lacking: Cell::new(false) }
     }
 
-    /// Runs `read` on a worker. Returns `None` if it has asked for another group: then it must run on the consensus thread.
+    /// Runs `read` on a worker. Returns `None` if it has asked for another group: then it must run within a turn.
     pub async fn read<R: Send + 'static>(
         self,
         read: impl FnOnce(&Views<'_>) -> R + Send + 'static,

@@ -76,7 +76,7 @@ pub enum Wake {
 /// What becomes of a command that is prepared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// Propose it before anything else is admitted. Its directories are not granted until it has landed.
+    /// Propose it in the order of admission, before its shard is read again. Its directories are not granted until it has landed.
     Propose(Flight),
     /// Log nothing. Prepare it again at [`Wake::Writers`], or at this time.
     Wait(Duration),

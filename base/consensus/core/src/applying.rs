@@ -8,7 +8,7 @@ use eggs_machine::Machine;
 use eggs_proto::StoreId;
 use raft::eraftpb::Entry;
 
-use crate::jobs::{self, FinishedJob, Job, changes_members};
+use crate::jobs::{self, Crew, FinishedJob, Job, changes_members};
 use crate::replica::Replica;
 use crate::replicas::{Answer, GroupError, Replicas};
 use crate::storage::{GroupCommit, GroupId, LogStore, SnapshotStore, StateStore, StorageError};
@@ -29,7 +29,10 @@ const OPEN_TICKS: u64 = 3;
 pub(crate) struct Jobs<M: Machine, T> {
     /// The longest run that is applied within a turn. `None`: all are.
     short_bytes: Option<u64>,
-    /// Bytes that this turn has applied.
+    crew: Option<Crew<M, T>>,
+    /// The short runs that a crowded turn has collected for the crew. `None`: it applies them itself.
+    crowd: Option<Vec<Job<M, T>>>,
+    /// Bytes that this turn has applied, for each thread.
     turn_bytes: u64,
     last_number: u64,
     new: Vec<Job<M, T>>,
@@ -42,6 +45,8 @@ impl<M: Machine, T> Default for Jobs<M, T> {
     fn default() -> Self {
         Jobs {
             short_bytes: None,
+            crew: None,
+            crowd: None,
             turn_bytes: 0,
             last_number: 0,
             new: Vec::new(),
@@ -68,12 +73,39 @@ impl<M: Machine, T> Jobs<M, T> {
         let is_long = |short: u64| bytes > short || self.turn_bytes > short * SHORT_RUNS_PER_TURN;
         self.short_bytes.is_some_and(is_long)
     }
+
+    fn gather_if_crowded(&mut self, committed: &BTreeMap<GroupId, Vec<Entry>>) {
+        let entries: usize = committed.values().map(Vec::len).sum();
+        let is_crowd = |crew: &Crew<M, T>| committed.len() > 1 && entries >= crew.entries_min;
+        self.crowd = self.crew.as_ref().is_some_and(is_crowd).then(Vec::new);
+    }
+
+    fn add(&mut self, job: Job<M, T>) {
+        let bytes = bytes(&job.entries);
+        let is_long = self.is_long(bytes);
+        match self.crowd.as_mut().zip(self.crew.as_ref()).filter(|_| !is_long) {
+            Some((crowd, crew)) => {
+                self.turn_bytes += bytes / crew.threads;
+                crowd.push(job);
+            }
+            None => self.new.push(job),
+        }
+    }
+
+    fn run_crowd(&mut self) -> Vec<FinishedJob<M::Effect>> {
+        self.crowd.take().zip(self.crew.as_ref()).map_or_else(Vec::new, |(crowd, crew)| (crew.run)(crowd))
+    }
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     /// From now on, runs of more than `short_bytes` become jobs. The host must [take](Replicas::take_jobs) them after each half of a turn.
     pub fn use_jobs(&mut self, short_bytes: u64) {
         self.jobs.short_bytes = Some(short_bytes);
+    }
+
+    /// From now on, a crowded turn gives its short runs to `crew`.
+    pub fn use_crew(&mut self, crew: Crew<M, S::Table>) {
+        self.jobs.crew = Some(crew);
     }
 
     /// The jobs that were made since the last call. They may run on any thread, and in any order.
@@ -159,11 +191,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         committed: BTreeMap<GroupId, Vec<Entry>>,
     ) -> Result<Vec<Answer<M::Effect>>, GroupError> {
         let mut answers = Vec::new();
-        for job in finished {
-            let group = job.group;
-            self.take_result(job, &mut answers).map_err(|error| GroupError { group, error })?;
-            self.note_applied(group);
-        }
+        self.take_results(finished, &mut answers)?;
+        self.jobs.gather_if_crowded(&committed);
         let mut changed = Vec::new();
         for (id, entries) in committed {
             let members = |all: &Self| all.replicas.get(&id).map(|replica| replica.membership().index);
@@ -174,22 +203,34 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 changed.push(id);
             }
         }
+        let finished = self.jobs.run_crowd();
+        self.take_results(finished, &mut answers)?;
         self.changed(&changed)?;
         Ok(answers)
     }
 
-    /// The result is dropped if the replica has got another state meanwhile.
-    fn take_result(
+    /// A result is dropped if its replica has got another state meanwhile.
+    fn take_results(
         &mut self,
-        job: FinishedJob<M::Effect>,
+        finished: Vec<FinishedJob<M::Effect>>,
         answers: &mut Vec<Answer<M::Effect>>,
-    ) -> Result<(), StorageError> {
-        let Some(replica) = self.replicas.get_mut(&job.group) else { return Ok(()) };
-        if replica.job.take_if(|number| *number == job.number).is_none() {
-            return Ok(());
+    ) -> Result<(), GroupError> {
+        let groups = Vec::from_iter(finished.iter().map(|job| job.group));
+        let mut commits = Vec::new();
+        for FinishedJob { group, number, run } in finished {
+            let Some(replica) = self.replicas.get_mut(&group) else { continue };
+            if replica.job.take_if(|awaited| *awaited == number).is_some() {
+                let commit = run.and_then(|run| replica.take_run(run, answers));
+                commits.push(commit.map_err(|error| GroupError { group, error })?);
+            }
         }
-        let commit = replica.take_run(job.run?, answers)?;
-        self.state.commit(vec![commit])
+        if let Some(group) = commits.first().map(|commit| commit.group) {
+            self.state.commit(commits).map_err(|error| GroupError { group, error })?;
+        }
+        for group in groups {
+            self.note_applied(group);
+        }
+        Ok(())
     }
 
     /// Applies entries, or makes a job of them, if they are the next ones.
@@ -210,14 +251,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             let applied = &replica.applied;
             let commit: GroupCommit = if changes_members(first) {
                 replica.change_members(first)?
-            } else if self.jobs.is_long(bytes(rest))
+            } else if (self.jobs.crowd.is_some() || self.jobs.is_long(bytes(rest)))
                 && let Some(machine) = (self.machine_of)(id)
             {
                 self.jobs.last_number += 1;
                 let number = self.jobs.last_number;
                 let table = self.state.table(id).clone();
                 let entries = rest.to_vec();
-                self.jobs.new.push(Job { group: id, number, machine, table, hash: applied.hash, entries });
+                self.jobs.add(Job { group: id, number, machine, table, hash: applied.hash, entries });
                 replica.job = Some(number);
                 return Ok(());
             } else {

@@ -79,6 +79,23 @@ impl<M: Machine, T: Table> Job<M, T> {
     }
 }
 
+/// Threads that apply the short runs of a crowded turn at the same time.
+pub struct Crew<M: Machine, T> {
+    pub threads: u64,
+    /// A turn is crowded if it has this many entries to apply, in several groups.
+    pub entries_min: usize,
+    pub run: RunAll<M, T>,
+}
+
+/// Returns when all jobs have run.
+type RunAll<M, T> = fn(Vec<Job<M, T>>) -> Vec<FinishedJob<<M as Machine>::Effect>>;
+
+impl<M: Machine, T> fmt::Debug for Crew<M, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Crew").field("threads", &self.threads).finish_non_exhaustive()
+    }
+}
+
 impl<M, T> fmt::Debug for Job<M, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Job").field("group", &self.group).finish_non_exhaustive()

@@ -46,7 +46,7 @@
 //! - **CO-16** A read of a log has only applied entries, which continue the reader's cursor. If it reaches their end, it has all that was
 //!   committed before it came in.
 //! - **CO-17** A turn applies a bounded number of bytes. Longer runs are jobs, which see the state that their entries follow. A job's result
-//!   counts only if the replica still has that state.
+//!   counts only if the replica still has that state. The short runs of a crowded turn are jobs too, and the turn waits for them.
 //! - **CO-18** A group serves as soon as its own rows are checked. Until then its replica does not vote, and does not count as missing.
 //! - **CO-19** No group is handed over to a store that lags in applying. While all other voters of a group lag, its bulk writes trickle.
 //!
@@ -81,7 +81,7 @@ mod transfers;
 mod turn;
 mod wanted;
 
-pub use jobs::{FinishedJob, Job};
+pub use jobs::{Crew, FinishedJob, Job};
 pub use membership::Membership;
 pub use peer::{Now, PeerBatch, PeerMessage};
 pub use raft::eraftpb;

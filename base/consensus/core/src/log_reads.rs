@@ -270,7 +270,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         last: u64,
         bytes_max: u64,
     ) -> Result<Vec<Entry>, StorageError> {
-        let entries = self.log.entries(id, first, last + 1, bytes_max)?;
+        let entries = self.log.many_entries(id, first, last + 1, bytes_max)?;
         if entries.first().is_none_or(|entry| entry.index != first) {
             return Err(StorageError::damaged(format!("entry {first} is missing in the log")));
         }

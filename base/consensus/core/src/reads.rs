@@ -14,6 +14,11 @@ pub trait Readable<R> {
 
     /// Runs a read. Returns the groups led here that it looked at.
     fn run(&mut self, read: &mut R) -> BTreeSet<GroupId>;
+
+    /// Runs several reads on the same state, perhaps at the same time. Returns their groups in their order.
+    fn run_all(&mut self, reads: Vec<&mut R>) -> Vec<BTreeSet<GroupId>> {
+        reads.into_iter().map(|read| self.run(read)).collect()
+    }
 }
 
 /// A read that waits no longer.
@@ -79,37 +84,59 @@ impl<R> Reads<R> {
     /// Returns it if it waits for nothing.
     pub fn go_on(
         &mut self,
-        mut waiting: Waiting<R>,
-        mut groups: Vec<GroupId>,
+        waiting: Waiting<R>,
+        groups: Vec<GroupId>,
         store: &mut impl Readable<R>,
     ) -> Option<Ended<R>> {
-        let mut ran = false;
-        loop {
-            let mut tickets: Vec<(GroupId, ReadTicket)> = Vec::new();
-            for group in groups {
-                match store.confirm(group) {
-                    Ok(Grant::Now) => {
-                        waiting.confirmed.insert(group);
-                    }
-                    Ok(Grant::Later(ticket)) => tickets.push((group, ticket)),
-                    Err(ProposeError::Busy) => return Some(waiting.end(Err(Unconfirmed::Busy))),
-                    Err(ProposeError::NotLeader | ProposeError::UnknownGroup) => {
-                        return Some(waiting.end(Err(Unconfirmed::NotLeader(group))));
-                    }
+        self.go_on_together(vec![(waiting, groups)], store).pop()
+    }
+
+    /// As [`Reads::go_on`], for several reads that the store may run at the same time.
+    pub fn go_on_together(
+        &mut self,
+        reads: Vec<(Waiting<R>, Vec<GroupId>)>,
+        store: &mut impl Readable<R>,
+    ) -> Vec<Ended<R>> {
+        let (mut ready, mut ended) = (Vec::new(), Vec::new());
+        for (waiting, groups) in reads {
+            ready.extend(self.confirm(waiting, groups, store, &mut ended));
+        }
+        let seen = store.run_all(ready.iter_mut().map(|waiting| &mut waiting.read).collect());
+        for (waiting, seen) in ready.into_iter().zip(seen) {
+            let further = seen.difference(&waiting.confirmed).copied().collect();
+            // Nothing has happened since it ran, so what is granted now was right then.
+            let confirmed = self.confirm(waiting, further, store, &mut ended);
+            ended.extend(confirmed.map(|waiting| waiting.end(Ok(()))));
+        }
+        ended
+    }
+
+    /// Returns the read if all `groups` are confirmed at once. Otherwise it waits, or is added to `ended`.
+    fn confirm(
+        &mut self,
+        mut waiting: Waiting<R>,
+        groups: Vec<GroupId>,
+        store: &mut impl Readable<R>,
+        ended: &mut Vec<Ended<R>>,
+    ) -> Option<Waiting<R>> {
+        let mut tickets = Vec::new();
+        for group in groups {
+            match store.confirm(group) {
+                Ok(Grant::Now) => _ = waiting.confirmed.insert(group),
+                Ok(Grant::Later(ticket)) => tickets.push((group, ticket)),
+                Err(error) => {
+                    let is_busy = error == ProposeError::Busy;
+                    let why = if is_busy { Unconfirmed::Busy } else { Unconfirmed::NotLeader(group) };
+                    ended.push(waiting.end(Err(why)));
+                    return None;
                 }
             }
-            if !tickets.is_empty() {
-                self.wait(waiting, tickets);
-                return None;
-            }
-            // Nothing has happened since it ran, so what was granted now was right then.
-            if ran {
-                return Some(waiting.end(Ok(())));
-            }
-            let seen = store.run(&mut waiting.read);
-            groups = seen.into_iter().filter(|group| !waiting.confirmed.contains(group)).collect();
-            ran = true;
         }
+        if tickets.is_empty() {
+            return Some(waiting);
+        }
+        self.wait(waiting, tickets);
+        None
     }
 
     /// Keeps a read until all tickets are confirmed. There is one for each group.

@@ -130,6 +130,17 @@ pub trait LogStore: Send + Sync + 'static {
         max_bytes: u64,
     ) -> Result<Vec<Entry>, StorageError>;
 
+    /// As [`LogStore::entries`], for a range that is worth several threads.
+    fn many_entries(
+        &self,
+        group: GroupId,
+        low: u64,
+        high: u64,
+        max_bytes: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
+        self.entries(group, low, high, max_bytes)
+    }
+
     /// Writes everything with one fsync. It is durable when this returns. A crash or a failure leaves all of it, or nothing but the
     /// entries of some writes that [only append](LogWrite::only_appends).
     fn write(&self, writes: Vec<LogWrite>) -> Result<(), StorageError>;

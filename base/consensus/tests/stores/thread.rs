@@ -1,6 +1,7 @@
 //! The consensus thread on real files: answers, restarts, damaged state, storage that fails.
 
 mod busy;
+mod crowd;
 mod damage;
 mod refused;
 

@@ -1,12 +1,13 @@
 //! The host over stores in memory: proposals, crashes, rebuilding, snapshots.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use eggs_consensus_core::memory::{MemoryLog, MemorySnapshots, MemoryState, rows};
 use eggs_consensus_core::{
-    AppliedRow, GroupCommit, GroupId, LogChange, LogStore as _, LogWrite, Now, Proposal, ProposalId,
-    Replicas, ReplicasOptions, StateStore, StorageError, Turn,
+    AppliedRow, Crew, GroupCommit, GroupId, Job, LogChange, LogStore as _, LogWrite, Now, Proposal,
+    ProposalId, Replicas, ReplicasOptions, StateStore, StorageError, Turn,
 };
 use eggs_machine::group::Applied;
 use eggs_machine::hash::StateHash;
@@ -438,6 +439,36 @@ fn other_groups_go_on_while_a_job_applies_a_long_run() {
     assert_eq!(settle_with_jobs(&mut host), ["", &long]);
     assert!(!host.has_entries());
     assert_eq!(host.status(GroupId(0)).unwrap().state_hash, hash_of(&host, 0));
+}
+
+#[test]
+fn a_crowded_turn_waits_for_its_short_runs_and_not_for_a_long_one() {
+    static CROWDS: Mutex<Vec<usize>> = Mutex::new(Vec::new());
+    let mut host = new();
+    host.use_jobs(100);
+    let run = |jobs: Vec<Job<_, _>>| {
+        CROWDS.lock().unwrap().push(jobs.len());
+        jobs.into_iter().rev().map(Job::run).collect()
+    };
+    host.use_crew(Crew { threads: 2, entries_min: 3, run });
+    let groups = |turn: Turn<()>| Vec::from_iter(turn.answers.iter().map(|answer| answer.group.0));
+    propose(&mut host, 0, "a=1".into(), 1);
+    propose(&mut host, 1, "a=1".into(), 1);
+    assert_eq!(groups(turn(&mut host)), [0, 1]);
+    propose(&mut host, 0, "a=2".into(), 2);
+    propose(&mut host, 1, "a=2".into(), 2);
+    propose(&mut host, 1, "a=3".into(), 3);
+    propose(&mut host, 2, format!("a={}", "x".repeat(200)), 1);
+    assert_eq!(groups(turn(&mut host)), [1, 1, 0]);
+    assert_eq!(*CROWDS.lock().unwrap(), [2]);
+    assert_eq!(host.view(GroupId(1)).unwrap().get(b"a").unwrap().unwrap(), "=3");
+    let job = host.take_jobs().pop().unwrap();
+    host.finish_job(job.run());
+    assert_eq!(settle_with_jobs(&mut host).len(), 1);
+    assert!(!host.has_entries());
+    for group in 0..3 {
+        assert_eq!(host.status(GroupId(group)).unwrap().state_hash, hash_of(&host, group));
+    }
 }
 
 #[test]

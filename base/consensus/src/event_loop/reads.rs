@@ -1,0 +1,108 @@
+//! Confirms and runs the reads of a turn: a few on the consensus thread, and a crowd on all cores.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use eggs_consensus_core::reads::{Ended, Readable, Unconfirmed, Waiting};
+use eggs_consensus_core::{Grant, GroupId, Now, ProposeError};
+use eggs_machine::Table;
+
+use super::EventLoop;
+use crate::crew::{self, CROWD};
+use crate::error::ConsensusError;
+use crate::open::FileReplicas;
+use crate::reads::Reading;
+use crate::shared::Shared;
+use crate::sled_state::View;
+use crate::views::{Kept, Look, Views};
+
+/// A read, and the groups that must be confirmed before it runs.
+pub(super) type NewRead = (Waiting<Box<dyn Reading>>, Vec<GroupId>);
+
+/// The groups of this store, as reads see them.
+struct Groups<'a> {
+    replicas: &'a mut FileReplicas,
+    shared: &'a Shared,
+    started: Instant,
+}
+
+impl Readable<Box<dyn Reading>> for Groups<'_> {
+    fn confirm(&mut self, group: GroupId) -> Result<Grant, ProposeError> {
+        self.replicas.read(group, Now { monotonic: self.started.elapsed(), wall: self.shared.clock.date() })
+    }
+
+    fn run(&mut self, reading: &mut Box<dyn Reading>) -> BTreeSet<GroupId> {
+        run(reading, &*self.replicas, self.shared)
+    }
+
+    fn run_all(&mut self, readings: Vec<&mut Box<dyn Reading>>) -> Vec<BTreeSet<GroupId>> {
+        // The reads of a store with one group would only wait for its locks.
+        if readings.len() < CROWD || self.replicas.groups().nth(1).is_none() {
+            return readings.into_iter().map(|reading| self.run(reading)).collect();
+        }
+        let (tables, shared) = (Tables::of(self.replicas), self.shared);
+        crew::share(readings, |reading| run(reading, &tables, shared))
+    }
+}
+
+fn run(reading: &mut Box<dyn Reading>, look: &dyn Look, shared: &Shared) -> BTreeSet<GroupId> {
+    let views = Views::new(look);
+    reading.run(&views, shared.clock.now());
+    views.asked.into_inner()
+}
+
+/// All that reads see of the replicas, which cannot be shared between threads themselves.
+struct Tables<'a>(BTreeMap<GroupId, GroupTable<'a>>);
+
+struct GroupTable<'a> {
+    view: Option<&'a View>,
+    is_led: bool,
+    is_idle: bool,
+}
+
+impl<'a> Tables<'a> {
+    fn of(replicas: &'a FileReplicas) -> Tables<'a> {
+        let table = |id| GroupTable {
+            view: replicas.local_view(id),
+            is_led: replicas.view(id).is_some(),
+            is_idle: replicas.has_applied_all(id),
+        };
+        Tables(replicas.groups().map(|id| (id, table(id))).collect())
+    }
+}
+
+impl Look for Tables<'_> {
+    fn led(&self, group: GroupId) -> Option<&dyn Table> {
+        Some(self.0.get(&group).filter(|table| table.is_led)?.view?)
+    }
+
+    fn local(&self, group: GroupId) -> Option<&dyn Table> {
+        Some(self.0.get(&group)?.view?)
+    }
+
+    fn is_idle(&self, group: GroupId) -> bool {
+        self.0.get(&group).is_some_and(|table| table.is_idle)
+    }
+
+    fn keep(&self, group: GroupId) -> Option<Kept> {
+        let table = self.0.get(&group)?;
+        Some(Kept::new(group, table.view?.clone(), table.is_led))
+    }
+}
+
+impl EventLoop {
+    /// Answers the reads that do not have to wait for confirmations.
+    pub(super) fn go_on(&mut self, reads: Vec<NewRead>) {
+        let mut here = Groups { replicas: &mut self.replicas, shared: &self.shared, started: self.started };
+        for ended in self.reads.go_on_together(reads, &mut here) {
+            self.finish(ended);
+        }
+    }
+
+    pub(super) fn finish(&self, ended: Ended<Box<dyn Reading>>) {
+        ended.read.finish(ended.result.map_err(|why| match why {
+            Unconfirmed::Busy => ConsensusError::Busy,
+            Unconfirmed::NotLeader(group) => self.not_leader(group),
+        }));
+    }
+}

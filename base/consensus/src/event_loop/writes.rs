@@ -1,0 +1,127 @@
+//! Prepares the writes of a turn, each group's on one core, and then proposes them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use eggs_consensus_core::{GroupId, Proposal, ProposalId, ProposeError};
+use eggs_machine::group;
+use eggs_proto::SessionId;
+
+use super::{EventLoop, Proposed};
+use crate::clock::SharedClock;
+use crate::crew;
+use crate::error::ConsensusError;
+use crate::message::{Applied, Call, Prepare, Write};
+use crate::sled_state::View;
+use crate::transport::COMMAND_BYTES_MAX;
+
+/// Bytes of commands that are proposed and not yet answered, of all groups; further ones are answered `Busy`.
+/// Without a quorum they pile up.
+const PROPOSED_BYTES_MAX: usize = 256 << 20;
+
+/// What the state of its group has made of a write.
+enum Prepared {
+    Command(Proposal),
+    /// The reply to its first attempt.
+    Repeated(Bytes),
+    Refused(Bytes),
+    NotLeader,
+    Busy,
+    Failed(String),
+}
+
+/// What became of a write.
+enum Offered {
+    Proposed { proposal: ProposalId, bytes: usize },
+    Answered(Applied),
+}
+
+impl EventLoop {
+    /// Proposes the writes that cannot be answered at once. Returns the bytes that it proposed.
+    pub(super) fn offer(&mut self, writes: Vec<Write>) -> usize {
+        let operations = writes.len();
+        let mut groups = BTreeMap::<GroupId, (Option<&View>, Vec<Write>)>::new();
+        for write in writes {
+            let led = || (self.replicas.view(write.group), Vec::new());
+            groups.entry(write.group).or_insert_with(led).1.push(write);
+        }
+        let (clock, has_room) = (&self.shared.clock, self.has_room());
+        let prepared = crew::map(groups.into_values().collect(), operations, |(view, writes)| {
+            Vec::from_iter(writes.into_iter().map(|Write { group, call, prepare, answer, is_bulk }| {
+                let waiting = Proposed { group, call, bytes: 0, answer, is_bulk };
+                (waiting, view.map_or(Prepared::NotLeader, |view| run(prepare, call, view, clock, has_room)))
+            }))
+        });
+        prepared.into_iter().flatten().map(|(waiting, prepared)| self.follow_up(waiting, prepared)).sum()
+    }
+
+    fn has_room(&self) -> bool {
+        self.proposed_bytes < PROPOSED_BYTES_MAX
+    }
+
+    /// Returns the bytes that it proposed.
+    fn follow_up(&mut self, waiting: Proposed, prepared: Prepared) -> usize {
+        match self.propose(waiting.group, waiting.call, prepared) {
+            Ok(Offered::Proposed { proposal, bytes }) => {
+                self.proposed_bytes += bytes;
+                if waiting.is_bulk {
+                    self.bulk.proposed(waiting.group);
+                }
+                self.waiting.insert(proposal, Proposed { bytes, ..waiting });
+                return bytes;
+            }
+            Ok(Offered::Answered(applied)) => drop(waiting.answer.send(Ok(applied))),
+            Err(error) => drop(waiting.answer.send(Err(error))),
+        }
+        0
+    }
+
+    fn propose(&mut self, id: GroupId, call: Call, prepared: Prepared) -> Result<Offered, ConsensusError> {
+        let proposal = match prepared {
+            Prepared::Command(proposal) if self.has_room() => proposal,
+            Prepared::Command(_) | Prepared::Busy => return Err(self.busy()),
+            Prepared::Repeated(reply) => return Ok(Offered::Answered(Applied::Reply(reply))),
+            // The result of the first attempt is not known yet.
+            Prepared::Refused(_) if self.is_proposed(id, call) => return Err(ConsensusError::Busy),
+            Prepared::Refused(refusal) => return Ok(Offered::Answered(Applied::Refused(refusal))),
+            Prepared::NotLeader => return Err(self.not_leader(id)),
+            Prepared::Failed(why) => return Err(ConsensusError::Storage(why)),
+        };
+        let bytes = proposal.command.len();
+        match self.replicas.propose(id, proposal) {
+            Ok(proposal) => Ok(Offered::Proposed { proposal, bytes }),
+            Err(ProposeError::Busy) => Err(self.busy()),
+            Err(ProposeError::NotLeader | ProposeError::UnknownGroup) => Err(self.not_leader(id)),
+        }
+    }
+
+    fn is_proposed(&self, group: GroupId, call: Call) -> bool {
+        call.session.0 != 0
+            && self.waiting.values().any(|proposed| (proposed.group, proposed.call) == (group, call))
+    }
+}
+
+/// Prepares a write, unless it is a repetition or there is no room for it.
+fn run(prepare: Prepare, call: Call, view: &View, clock: &SharedClock, has_room: bool) -> Prepared {
+    let (session, sequence) =
+        if call.is_remembered { (call.session, call.sequence) } else { (SessionId(0), 0) };
+    if session.0 != 0 {
+        match group::repeated(view, session, sequence) {
+            Ok(None) => {}
+            Ok(Some(reply)) => return Prepared::Repeated(reply),
+            Err(error) => return Prepared::Failed(error.to_string()),
+        }
+    }
+    if !has_room {
+        return Prepared::Busy;
+    }
+    let time = clock.now();
+    match prepare(view, time) {
+        Ok(command) if command.len() > COMMAND_BYTES_MAX => Prepared::Failed(format!(
+            "a command of {} bytes, {COMMAND_BYTES_MAX} is the longest",
+            command.len()
+        )),
+        Ok(command) => Prepared::Command(Proposal { time, session, sequence, command }),
+        Err(refusal) => Prepared::Refused(refusal),
+    }
+}

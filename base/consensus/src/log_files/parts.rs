@@ -1,0 +1,76 @@
+//! Reads a long range of entries in parts, on all cores. Short entries of many turns cost a system call each.
+
+use eggs_consensus_core::eraftpb::Entry;
+use eggs_consensus_core::{GroupId, LogStore, StorageError};
+
+use crate::crew::{self, CROWD};
+
+const PART_ENTRIES: u64 = CROWD as u64;
+
+/// As [`LogStore::entries`]. Only one round of parts is read in vain, and none if the first part has enough bytes.
+pub(super) fn entries(
+    log: &impl LogStore,
+    group: GroupId,
+    low: u64,
+    high: u64,
+    max_bytes: u64,
+) -> Result<Vec<Entry>, StorageError> {
+    let (mut entries, mut bytes_left) = (Vec::new(), max_bytes);
+    let mut next = low;
+    while next < high {
+        let count = if entries.is_empty() { 1 } else { crew::threads() };
+        let starts = (next..high).step_by(CROWD).take(count);
+        let ranges = Vec::from_iter(starts.map(|start| start..high.min(start + PART_ENTRIES)));
+        let parts =
+            crew::share(ranges, |range| (range.end, log.entries(group, range.start, range.end, bytes_left)));
+        for (end, part) in parts {
+            for entry in part? {
+                let bytes = entry.data.len() as u64;
+                if bytes > bytes_left && !entries.is_empty() {
+                    return Ok(entries);
+                }
+                bytes_left = bytes_left.saturating_sub(bytes);
+                next = entry.index + 1;
+                entries.push(entry);
+            }
+            if next != end {
+                return Ok(entries);
+            }
+        }
+    }
+    Ok(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_consensus_core::LogWrite;
+    use eggs_consensus_core::memory::MemoryLog;
+
+    use super::*;
+
+    #[test]
+    fn the_parts_join_to_a_run_of_entries_within_its_bytes() {
+        let entry = |index: u64| {
+            let length = if index % 100 == 0 { 5000 } else { 10 };
+            Entry { index, term: 1, data: vec![1; length].into(), ..Entry::default() }
+        };
+        let (log, group) = (MemoryLog::default(), GroupId(1));
+        let all = Vec::from_iter((1..=1000).map(entry));
+        log.write(vec![LogWrite { group, hard: None, entries: all.clone(), change: None }]).unwrap();
+        for (low, high, max_bytes, last) in [
+            (1, 1001, u64::MAX, 1000),
+            (7, 8, u64::MAX, 7),
+            (3, 68, u64::MAX, 67),
+            (1, 1001, 4000, 99),
+            (1, 1001, 10_000, 199),
+            (100, 1001, 1, 100),
+        ] {
+            let read = entries(&log, group, low, high, max_bytes).unwrap();
+            assert!(
+                read == all[low as usize - 1..last],
+                "{low}..{high} in {max_bytes} bytes: {}",
+                read.len()
+            );
+        }
+    }
+}
