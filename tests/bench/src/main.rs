@@ -14,6 +14,7 @@ mod builds;
 mod cluster;
 mod counted;
 mod crossdir;
+mod crowd;
 mod data;
 mod growth;
 mod hosts;

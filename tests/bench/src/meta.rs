@@ -40,6 +40,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     bench.unlink().await?;
     bench.read().await?;
     bench.load.close().await;
+    super::crowd::run(setup, &cluster, report).await?;
     cluster.stop();
     Ok(())
 }
@@ -177,6 +178,9 @@ impl Bench<'_> {
     }
 
     async fn read(&mut self) -> Result<()> {
+        if !self.setup.wants_any(&["stat_by_id", "stat_by_path", "list_10000"]) {
+            return Ok(());
+        }
         let path = format!("{}/listed", self.load.root);
         let files: Arc<[InodeId]> = fill(&new_directory(&self.load.clients[0], &path).await?).await?.into();
         let by_id = move |worker: Arc<Worker>, n: u64| {
