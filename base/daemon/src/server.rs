@@ -171,7 +171,11 @@ impl fmt::Debug for Routes {
 /// # Errors
 /// The address and the reason, in one line.
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, BindError> {
-    TcpListener::bind(address).await.map_err(|source| BindError { address, source })
+    let failed = |source| BindError { address, source };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    // The usual queue of 128 overflows when a client opens hundreds of connections at once.
+    rustix::net::listen(&listener, CONNECTIONS_MAX as i32).map_err(|errno| failed(errno.into()))?;
+    Ok(listener)
 }
 
 /// Serves `routes` on `listener` until `stop`. Then requests in flight may finish within ten seconds. Unknown paths are
@@ -331,4 +335,19 @@ async fn unknown(request: Request) -> Response {
         return tonic::Status::unimplemented("").into_http();
     }
     (StatusCode::NOT_FOUND, axum::Json(serde_json::json!({ "error": "no such page" }))).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn hundreds_of_connections_wait_until_they_are_accepted() {
+        let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        for number in 0..300 {
+            let connected = std::net::TcpStream::connect_timeout(&address, Duration::from_secs(30));
+            assert!(connected.is_ok(), "connection {number}: {connected:?}");
+        }
+    }
 }
