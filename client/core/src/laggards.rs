@@ -91,7 +91,7 @@ impl Laggards {
         match verdict {
             Some(Verdict::Late) => host.lost += count(call, &mut host.late_until),
             Some(Verdict::Punctual) => {
-                host.lost = host.lost.saturating_sub(count(call, &mut host.punctual_until))
+                host.lost = host.lost.saturating_sub(count(call, &mut host.punctual_until));
             }
             None => {}
         }

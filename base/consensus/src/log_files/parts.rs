@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn the_parts_join_to_a_run_of_entries_within_its_bytes() {
         let entry = |index: u64| {
-            let length = if index % 100 == 0 { 5000 } else { 10 };
+            let length = if index.is_multiple_of(100) { 5000 } else { 10 };
             Entry { index, term: 1, data: vec![1; length].into(), ..Entry::default() }
         };
         let (log, group) = (MemoryLog::default(), GroupId(1));
