@@ -216,17 +216,21 @@ impl Race<'_> {
         self.map.service(disk).map_or(0, |peer| peer.bulk.traffic().sent_bytes)
     }
 
+    /// The blocks of the span that share the connection to the host of a disk.
+    fn blocks_on_host(&self, disk: BlockServiceId) -> u64 {
+        let host = |disk| self.map.service(disk).map(|peer| &peer.address);
+        self.runners.values().filter(|runner| host(runner.disk) == host(disk)).count().max(1) as u64
+    }
+
     fn transfer(&self, block: BlockId, runner: &Runner) -> Transfer {
         let length = u64::from(self.layout.block_size());
         let host_bytes = self.host_bytes(runner.disk) - runner.host_bytes_before;
         let taken =
             self.shared.sending.lock().blocks.get(&block).map(|(_, bytes)| bytes.load(Ordering::Relaxed));
+        let sent = host_bytes / self.blocks_on_host(runner.disk);
         // Calls in memory pass no connection.
         let done =
-            taken.map_or(
-                length,
-                |taken| if host_bytes == 0 { taken as u64 } else { host_bytes.min(taken as u64) },
-            );
+            taken.map_or(length, |taken| if host_bytes == 0 { taken as u64 } else { sent.min(taken as u64) });
         runner.result.unwrap_or(Transfer { length, done, took: runner.began.elapsed(), host_bytes })
     }
 }
