@@ -49,6 +49,11 @@ impl Address {
         self.prefix.rsplit('/').find(|name| !name.is_empty()).unwrap_or(&self.bucket)
     }
 
+    #[doc(hidden)]
+    pub fn has_prefix(&self) -> bool {
+        !self.prefix.is_empty()
+    }
+
     /// Whether an object can have this path below the prefix.
     pub fn is_valid_path(&self, path: &str) -> bool {
         // Azure turns a backslash into a slash.

@@ -70,8 +70,9 @@ pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
         return Err(Error::invalid("an earlier time can only be read from a source in the cluster"));
     }
     let first = job.bucket.list("", None).await.map_err(|error| Error::of_bucket(address, &error))?;
-    // Mostly the prefix was mistyped.
-    if first.objects.is_empty() && first.directories.is_empty() && first.next.is_none() {
+    let is_empty = first.objects.is_empty() && first.directories.is_empty() && first.next.is_none();
+    // Mostly the prefix was mistyped. With a mistyped bucket, the listing has failed.
+    if is_empty && address.has_prefix() {
         return Err(Error::refused(address, "there are no objects below it"));
     }
     let is_into = destination.means_directory() && !destination.is_root();

@@ -159,6 +159,22 @@ fn keys_that_are_not_paths_are_reported_and_the_rest_is_copied() {
 }
 
 #[test]
+fn an_empty_bucket_is_a_source_and_an_empty_prefix_is_a_mistake() {
+    let cloud = Cloud::start(Software::Minio);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    let bucket = cloud.server.url("");
+    ctl.refused(&format!("sync {bucket}mistyped eggs:/a"), &["no objects below it"]);
+    ctl.ok(&format!("sync {bucket} eggs:/a"));
+    assert_eq!(ctl.names("/"), ["a"]);
+
+    write(&cloud.path("tree/f"), "f");
+    ctl.ok("sync tree eggs:/a");
+    ctl.refused(&format!("sync --delete {bucket} eggs:/a"), &["the source is empty"]);
+    assert_eq!(ctl.names("/a"), ["f"]);
+    up.stop();
+}
+
+#[test]
 fn wrong_settings_get_one_message_without_the_credentials() {
     for software in [Software::Minio, Software::Azurite] {
         let cloud = Cloud::start(software);
