@@ -40,6 +40,7 @@ pub const OF_SUITE: &[Need] = &[
             "^upgrade::",
             "^root::(chaos|containers|manual|monitoring|mount|mounts|quotas|sync)::",
             "^root::access::areas::a_mount",
+            "^root::access::rights::a_refused_mount",
             "^root::csi_node::",
             "^hosts::loans::fsx::",
             "^foreign::cloud::tiers::spans_are_copied",

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use eggs_client::{Cache, Client, ClientError, Durable};
+use eggs_client::{Cache, Client, ClientError, Durable, Refusal};
 use eggs_daemon::CancellationToken;
 use eggs_daemon::server::{self, BindError};
 use eggs_mount::{Health, MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage};
@@ -39,6 +39,18 @@ async fn log_progress(client: Client, every: u64) {
 /// A time in a path of `.eggs/at`.
 fn read_time(text: &str, now: Time) -> Option<Time> {
     Typed::parse(text).ok()?.past(now).ok()
+}
+
+/// Other commands accept the secret in place of a login, so people expect that of a mount, too.
+fn not_connected(error: ClientError) -> Failure {
+    let has_secret = std::env::var_os("EGGS_SECRET_FILE").is_some_and(|file| !file.is_empty());
+    let is_denied = error.refusal() == Some(Refusal::PermissionDenied);
+    match Failure::from(error) {
+        Failure::Refused { subject, reason } if has_secret && is_denied => {
+            Failure::refused(subject, format!("{reason}; a mount does not use EGGS_SECRET_FILE"))
+        }
+        failure => failure,
+    }
 }
 
 impl Mount {
@@ -110,7 +122,7 @@ impl Mount {
         let cache_dir = self.cache_dir.path();
         let shuckle = context.global.shuckle();
         let client = tokio::select! {
-            client = self.connect(context, &shuckle) => client?,
+            client = self.connect(context, &shuckle) => client.map_err(not_connected)?,
             () = stop.cancelled() => return Err(Failure::refused(mountpoint.display(), INTERRUPTED)),
             () = pending.unmounted() => return Ok(()),
         };

@@ -62,7 +62,21 @@ fn the_login_of_a_gateway_wins_over_a_secret_in_its_environment() {
     up.stop();
 }
 
-/// RG-37.
+#[test]
+fn a_refused_mount_says_that_the_secret_does_not_help() {
+    let folder = scratch();
+    let [data, login, mountpoint] = ["data", "login", "mount"].map(|name| folder.path().join(name));
+    let up = Up::start(&data);
+    write_private(&login, &up.ctl().add_user("ann", "writer"));
+    let _ = up.ctl().run(["user", "rm", "ann"]).code(0);
+    std::fs::create_dir(&mountpoint).unwrap();
+    let ann = up.ctl().with_login(login).with_secret(data.join("secret"));
+    ann.with("mount --foreground", &[mountpoint.as_os_str()])
+        .code(1)
+        .says(&["does not use EGGS_SECRET_FILE"]);
+    up.stop();
+}
+
 /// RG-37, GC-14.
 #[test]
 fn snapshots_hold_against_the_admin_of_their_directory() {
