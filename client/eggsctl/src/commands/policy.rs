@@ -238,7 +238,7 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
         }
         out.line(format_args!("note: {}", will_go(estimate)))?;
     }
-    for note in age_notes(&changed.policies.own) {
+    for note in age_notes(&changed.policies.own, former) {
         out.line(format_args!("note: {note}"))?;
     }
     for note in space_notes(&changed.policies.own) {
@@ -253,17 +253,20 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
 }
 
 /// Says each age that destroys in words, since `6m` may be meant as months.
-fn age_notes(policies: &Policies) -> impl Iterator<Item = String> {
+fn age_notes(policies: &Policies, former: &[FormerPolicy]) -> impl Iterator<Item = String> {
     let keep_ns = policies.retention.as_ref().and_then(|retention| retention.kept?.keep_ns);
     let ages = [
-        (Lifetime::Expire.in_policies(policies), "expire deletes living files that were written"),
-        (Lifetime::Noncurrent.in_policies(policies), "noncurrent ends the versions that were replaced"),
-        (keep_ns, "keep lets go of what was deleted"),
+        ("expire", Lifetime::Expire.in_policies(policies), "deletes living files that were written"),
+        ("noncurrent", Lifetime::Noncurrent.in_policies(policies), "ends the versions that were replaced"),
+        ("keep", keep_ns, "lets go of what was deleted"),
     ];
     let now = times::now();
-    ages.into_iter().filter_map(move |(age, what)| {
+    ages.into_iter().filter_map(move |(name, age, what)| {
         let limit = now.0.checked_sub(age.filter(|&age| age > 0)?)?;
-        Some(format!("{what} before {}", times::in_words(eggs_proto::Time(limit), now)))
+        let limit = times::in_words(eggs_proto::Time(limit), now);
+        let is_delayed = former.iter().any(|former| former.name == name);
+        let condition = if is_delayed { "if it applied now: " } else { "" };
+        Some(format!("{condition}{name} {what} before {limit}"))
     })
 }
 

@@ -196,7 +196,9 @@ fn what_destroys_says_when() {
     assert!(ctl.ok("snapshot create --for 2099-01-01 b /").text().contains("ends at 2099-01-01 00:00"));
     let set = ctl.run(["policy", "set", "/d", "expire=6m", "keep=6mo"]).code(0).text();
     assert!(
-        ["keep=6mo", "(6 minutes ago)", "(6 months ago)"].iter().all(|words| set.contains(words)),
+        ["keep=6mo", "if it applied now: expire", "(6 minutes ago)", "(6 months ago)"]
+            .iter()
+            .all(|words| set.contains(words)),
         "{set}"
     );
 }
