@@ -1,5 +1,7 @@
 //! `undelete`: restores what was deleted, one name or a whole tree.
 
+use std::io::{IsTerminal as _, stderr};
+
 use clap::Args;
 use eggs_client::internal::Exposure;
 use eggs_proto::InodeId;
@@ -136,6 +138,8 @@ impl Undelete {
                 UndeletedContents::Removed { since, .. } => format!("deleted at {}", times::readable(since)),
             };
             out.line(format_args!("{path}: {restore} {}, {when}", counted.as_deref().unwrap_or("nothing")))?;
+        } else if inode.is_some_and(InodeId::is_directory) && !self.dry_run && stderr().is_terminal() {
+            out.remark(format_args!("note: {path} is back empty; with -r, undelete restores its contents"));
         }
         Ok(())
     }
