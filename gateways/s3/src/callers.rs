@@ -272,7 +272,8 @@ impl S3Auth for Callers {
             return Ok(root.key.secret.clone());
         }
         if !eggs_proto::names::access_key_id(id) {
-            return Err(s3_error!(InvalidAccessKeyId, "the cluster has no such access key"));
+            let why = "the cluster has no such access key, and this gateway was not started with it as EGGS_S3_ACCESS_KEY";
+            return Err(S3Error::with_message(S3ErrorCode::InvalidAccessKeyId, why));
         }
         Ok(self.key(id, FRESH).await?.key.secret.as_str().into())
     }
