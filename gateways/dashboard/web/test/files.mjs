@@ -203,7 +203,7 @@ await run(browser, faults, {
     const { quota, limit_history_bytes, min_parity } = (await api(page, "/space?path=/docs")).directory;
     assert.deepEqual([quota.bytes, limit_history_bytes, min_parity], [2 * 1024 ** 3, 1024 ** 3, 1]);
     await open(page, "#/space");
-    await page.getByText(/ live data:\s0 % of 2\.0 GiB/).waitFor();
+    await page.getByText(/ live:\s0 % of 2\.0 GiB/).waitFor();
     await assertAccessible(page);
   },
 

@@ -29,7 +29,7 @@ const pastOnly = (usage: Amounts) => Math.max(0, usage.past_bytes - usage.snapsh
 
 function quotaMark(usage: Usage): Mark | undefined {
   const use = quotaUse(usage);
-  return use && [use.level, `${use.used} live data:\n${Math.floor(use.share)} % of ${use.limit}`];
+  return use && [use.level, `${use.used} live:\n${Math.floor(use.share)} % of ${use.limit}`];
 }
 
 /** What a directory may still grow by, as far as there is room for it in a bar of the length `whole`. */
