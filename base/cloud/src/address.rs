@@ -49,7 +49,7 @@ impl Address {
         self.prefix.rsplit('/').find(|name| !name.is_empty()).unwrap_or(&self.bucket)
     }
 
-    #[doc(hidden)]
+    /// False for a whole bucket.
     pub fn has_prefix(&self) -> bool {
         !self.prefix.is_empty()
     }
