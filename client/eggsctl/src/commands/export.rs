@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use eggs_cloud::Address;
+use eggs_proto::doubt::{Destruction, Doubt};
 use eggs_trees::{About, ClusterPath, times};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
@@ -64,7 +65,8 @@ impl Export {
                     false => {
                         let header = ["PATH", "BUCKET", "COMPLETE UP TO", "PROBLEM"];
                         out.line(table(header, &[], exports.iter().cloned().map(row)))?;
-                        exports.iter().flat_map(left_out_lines).try_for_each(|line| out.line(line))
+                        exports.iter().flat_map(left_out_lines).try_for_each(|line| out.line(line))?;
+                        say_why_all_wait(context).await
                     }
                 };
             }
@@ -85,6 +87,17 @@ impl Export {
         } else {
             out.line(format_args!("{} {what} {}", export.path, export.bucket))
         }
+    }
+}
+
+/// No janitor looks at an export while the cluster is in doubt, so none reports that as its problem.
+async fn say_why_all_wait(context: &Context) -> Outcome {
+    let map = context.client().await?.cluster_map().await?;
+    match Destruction::Export.stopped_by(&map) {
+        None | Some(Doubt::Unknown) => Ok(()),
+        Some(doubt) => context
+            .out
+            .line(format_args!("\nexports wait, because {doubt}: `eggsctl status` says how to go on")),
     }
 }
 

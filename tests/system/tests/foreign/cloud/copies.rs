@@ -35,6 +35,15 @@ fn make_twins(cloud: &Cloud, prepare: impl Fn(&Ctl)) {
         .ok();
 }
 
+/// An admin overrules the cluster's own guard, so only that of the bucket remains.
+fn end_doubt(ctl: &Ctl) {
+    drop(ctl.run(["gc", "run"]).code(0));
+}
+
+fn until_listed(ctl: &Ctl, words: &str) {
+    until(words, TOO_LONG, || ctl.ok("export ls").text().contains(words).then_some(()));
+}
+
 /// Purges `/c/old`, and stops the cluster when its garbage collection has met the blocks.
 fn purge_in_vain(mut up: Up, ctl: &Ctl) {
     until("the status explains", TOO_LONG, || {
@@ -42,6 +51,7 @@ fn purge_in_vain(mut up: Up, ctl: &Ctl) {
     });
     assert!(ctl.ok("cat /c/old").stdout == bytes(SMALL, 1));
     ctl.ok("rm /c/old");
+    end_doubt(ctl);
     ctl.ok("purge /c --yes");
     let log = up.data().join("log/eggsctl.log");
     until("the garbage waits", TOO_LONG, || {
@@ -65,9 +75,9 @@ fn a_copy_that_starts_first_only_reads() {
     let (copy, ctl) = cloud.up();
     drop(put(&ctl, "/c/new", &bytes(SMALL, 2)).code(1));
     ctl.ok("mv /e/old /e/new");
-    until("the export explains", TOO_LONG, || {
-        ctl.ok("export ls").text().contains("was copied").then_some(())
-    });
+    until_listed(&ctl, "exports wait, because this cluster runs from a copy");
+    end_doubt(&ctl);
+    until_listed(&ctl, "was copied");
     assert_eq!(cloud.keys("mirror"), ["old"]);
     ctl.ok(ADD_EXPORT);
     until_complete(&ctl);
@@ -78,7 +88,11 @@ fn a_copy_that_starts_first_only_reads() {
     swap_clusters(&cloud);
     let (original, ctl) = cloud.up();
     put(&ctl, "/c/new", &bytes(SMALL, 3)).ok();
+    // The copy has taken the export, so the original must take it back.
+    until_listed(&ctl, "another image of it");
+    ctl.ok(ADD_EXPORT);
     until_complete(&ctl);
+    assert_eq!(cloud.keys("mirror"), ["old"]);
     ctl.refused(ADD_EXPORT, &["already"]);
     ctl.ok("verify -r /c");
     original.stop();
