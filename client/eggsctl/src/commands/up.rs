@@ -210,8 +210,8 @@ impl Up {
             tracing::warn!(%error, "the root directory still belongs to root");
         }
         let state = State { is_new: cluster.is_new(), is_open, is_background: self.background };
-        let text =
-            ready(seconds, (&data, &log), (cluster.address(), s3), &context.global.shuckle(), &hosts, state);
+        let usual = usual_cluster(context.global.shuckle(), cluster.address(), self.advertise.as_ref());
+        let text = ready(seconds, (&data, &log), (cluster.address(), s3), &usual, &hosts, state);
         let out = &context.out;
         // A running cluster must not stop because the reader of its output has ended.
         let _ = out.line(text).and_then(|()| out.flush());
@@ -411,6 +411,19 @@ const PROGRAM: &str = "EGGSCTL_PROGRAM";
 fn program() -> String {
     let typed = || std::env::args().next().filter(|name| name.contains('/'));
     std::env::var(PROGRAM).ok().or_else(typed).unwrap_or_else(|| "eggsctl".to_owned())
+}
+
+/// Where commands look for a cluster by themselves. A login may know this one by several names, which all become its local address.
+fn usual_cluster(
+    known: Vec<String>,
+    address: SocketAddr,
+    advertise: Option<&(String, Option<u16>)>,
+) -> Vec<String> {
+    let here = reachable(address).to_string();
+    let advertised = advertise.map(|(host, port)| format!("{host}:{}", port.unwrap_or(address.port())));
+    let is_this_one =
+        known.contains(&here) || advertised.is_some_and(|advertised| known.contains(&advertised));
+    if is_this_one { vec![here] } else { known }
 }
 
 /// What decides which lines [`ready`] has.
