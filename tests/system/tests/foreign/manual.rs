@@ -29,6 +29,11 @@ fn s3_versions() {
 }
 
 #[test]
+fn s3_browsers() {
+    reader_with_aws().follow("docs/use/s3-browsers.md");
+}
+
+#[test]
 fn from_minio() {
     let directory = scratch();
     let server = BucketServer::start(Software::Minio, directory.path());
