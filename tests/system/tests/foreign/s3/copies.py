@@ -191,12 +191,13 @@ def mv_across_areas(tree):
 
 
 def s3_copy(tree):
-    """S3 copies objects. Their permissions are those of new files."""
+    """S3 copies objects. Their permissions are those of new files, unless that would show a private one to others."""
     tree.snapshot()
     for name in FILES:
         s3.copy_object(**object_at(f"{tree.copy}/{name}"), CopySource=f"{tree.name}--at--{tree.name}/tree/{name}")
     tree.expected = only(FILES, tree.expected)
     tree.expect(FILES, only(OF_NAME | {"setuid", "capabilities"}, new_file(b"")) | {"mtime": ANY})
+    tree.expect(["private/object.txt", "private/changed.txt"], {"mode": "600"})
     return tree.copy
 
 
