@@ -181,9 +181,13 @@ fn azure_has_its_own_names_order_and_folders() {
         write(&cloud.path("tree").join(name), name);
     }
     ctl.ok("sync tree eggs:/a");
-    let said = ctl.run(["sync", "--delete", "eggs:/a", "az://eggs/p"]).code(0).stderr;
+    let said = ctl.run(["sync", "--delete", "eggs:/a", "az://eggs/p"]).code(1).stderr;
     assert_eq!(said.matches("it is left out").count(), left_out.len(), "{said}");
     assert_eq!(cloud.keys("p"), kept);
+    for name in left_out {
+        fs::remove_file(cloud.path("tree").join(name)).unwrap();
+    }
+    ctl.ok("sync --delete tree eggs:/a");
     assert_nothing_to_do(&ctl, "eggs:/a az://eggs/p");
     ctl.ok("sync az://eggs/p eggs:/b");
     assert_eq!(ctl.names("/b"), kept);
