@@ -216,7 +216,8 @@ fn an_older_backup_has_what_was_purged_since() {
     ctl.ok("backup rm --yes");
     until("the backups are removed", TOO_LONG, || cloud.keys("flat/backup").is_empty().then_some(()));
     // The old cluster's snapshot stays until an admin has looked at the restore.
-    ctl.ok("gc run");
+    let accepted = ctl.run(["gc", "run"]).code(0).stderr;
+    assert!(accepted.contains("has changes that this cluster lacks"), "{accepted}");
     until("their snapshots are removed", TOO_LONG, || {
         (!ctl.ok("snapshot ls").text().contains("backup-")).then_some(())
     });
