@@ -87,7 +87,8 @@ impl Soak {
     fn long_tests(&self, suite: &Suite) -> Result<()> {
         let long = LongTests::read()?;
         long.check(suite)?;
-        suite.run(&long.filter())
+        // Four of these at once starve each other's registries on two cores.
+        suite.run_with(&long.filter(), |nextest| nextest.args(["--test-threads", "2"]))
     }
 
     fn seeds(&self) -> Result<()> {
