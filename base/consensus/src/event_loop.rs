@@ -32,6 +32,7 @@ mod bulk;
 mod idle;
 mod log_reads;
 mod log_space;
+mod patience;
 mod reads;
 mod requests;
 mod writes;
@@ -88,6 +89,7 @@ pub(crate) struct EventLoop {
     started: Instant,
     /// Measured from `started`.
     ticks: Ticks,
+    patience: patience::Patience,
     /// Taken out of the inbox, but not handled yet.
     requests: VecDeque<Message>,
     mail: VecDeque<Mail>,
@@ -125,6 +127,7 @@ impl EventLoop {
         EventLoop {
             name: shared.name,
             replicas,
+            patience: patience::Patience::new(runtime.clone()),
             outbox: Outbox::new(Arc::clone(&shared), runtime),
             metrics: TurnMetrics::new(&shared.labels),
             shared,
@@ -355,6 +358,10 @@ impl EventLoop {
         if !self.ticks.is_due(now) {
             return Ok(false);
         }
+        if !self.patience.lets_tick_pass() {
+            self.ticks = Ticks::new(now);
+            return Ok(false);
+        }
         self.replicas.tick()?;
         self.ticks = Ticks::new(now);
         self.shared.set_clock_offset(self.replicas.clock_offset());
@@ -422,6 +429,7 @@ impl EventLoop {
             Role::Leader { .. } => self.led.insert(group),
             Role::Follower { .. } | Role::Removed => self.led.remove(&group),
         };
+        self.patience.note_role(role);
         // A state from a snapshot, or from opening the store again, came without answers. No reply may be earlier than what it shows
         // (BK-1). If the row cannot be read, the next command fails.
         if let Some(Ok(time)) = self.replicas.local_view(group).map(group::clock) {

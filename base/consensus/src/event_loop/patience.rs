@@ -1,0 +1,74 @@
+//! Gives elections more time on a host that is short of CPU (CS-5).
+//!
+//! Messages of peers come through the async runtime. If they wait there while ticks go on, leaders seem silent, and their elections make
+//! more messages. With hundreds of groups, that never ends. So for a while after a group was without a leader, a tick passes only when the
+//! runtime has caught up with the one before. At other times no tick is held, because the heartbeats of a busy leader need them.
+
+use eggs_consensus_core::Role;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+/// How often a message and its answer wait for the runtime: each is written by one task and read by another.
+const WAITS: usize = 4;
+/// For how many ticks it lasts. That is enough to elect leaders, hand them over to the preferred stores, and fall asleep.
+const PATIENT_TICKS: usize = 50;
+
+pub(super) struct Patience {
+    runtime: Handle,
+    ticks_left: usize,
+    /// A task that was started with the last tick, and waits as often as a round trip does.
+    probe: Option<JoinHandle<()>>,
+}
+
+impl Patience {
+    pub(super) fn new(runtime: Handle) -> Self {
+        Patience { runtime, ticks_left: 0, probe: None }
+    }
+
+    pub(super) fn note_role(&mut self, role: Role) {
+        if role == (Role::Follower { leader: None }) {
+            self.ticks_left = PATIENT_TICKS;
+        }
+    }
+
+    /// Call this when a tick is due. Returns whether it passes.
+    pub(super) fn lets_tick_pass(&mut self) -> bool {
+        if self.probe.as_ref().is_some_and(|probe| !probe.is_finished()) {
+            return false;
+        }
+        self.probe = (self.ticks_left > 0).then(|| self.runtime.spawn(round_trip()));
+        self.ticks_left = self.ticks_left.saturating_sub(1);
+        true
+    }
+}
+
+async fn round_trip() {
+    for _ in 0..WAITS {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_proto::StoreId;
+
+    use super::*;
+
+    #[test]
+    fn ticks_wait_for_the_runtime_only_after_an_election() {
+        // It runs nothing outside of `block_on`.
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let mut patience = Patience::new(runtime.handle().clone());
+        let ticks = |patience: &mut Patience| (0..10).filter(|_| patience.lets_tick_pass()).count();
+        patience.note_role(Role::Follower { leader: Some(StoreId(7)) });
+        assert_eq!(ticks(&mut patience), 10);
+
+        patience.note_role(Role::Follower { leader: None });
+        patience.note_role(Role::Leader { term: 2 });
+        for _ in 0..PATIENT_TICKS {
+            assert_eq!(ticks(&mut patience), 1);
+            runtime.block_on(patience.probe.as_mut().unwrap()).unwrap();
+        }
+        assert_eq!(ticks(&mut patience), 10);
+    }
+}
