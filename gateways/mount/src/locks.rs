@@ -182,6 +182,16 @@ impl Mount {
         &self.writable.shared.locks
     }
 
+    /// This mount has removed or replaced a name. A look-up may have come in between, so that an open node does not know. The next
+    /// holder of its lock must, even if the lock has never left this host.
+    pub fn doubt_locks_at(&self, place: &NameInDir) {
+        let mut state = self.locks().state.lock();
+        if state.keys_of(&Family::of(place)).next().is_some() {
+            let identities = self.names().open_identities(place);
+            identities.into_iter().flat_map(Key::both).for_each(|key| state.core.doubt(key));
+        }
+    }
+
     /// Takes a call of flock(2) or fcntl(2).
     pub fn ask_lock(self: &Arc<Self>, id: RequestId, kind: LockKind, call: LockCall, responder: Responder) {
         if !matches!(call.action, Action::Try | Action::Test) || !self.is_being_closed(&call) {

@@ -218,6 +218,7 @@ impl Mount {
             true => self.remove_covered(place).await?,
             false => self.cluster.remove(place, is_directory).await?,
         };
+        self.doubt_locks_at(place);
         if let Some(pause) = pause {
             self.lost_name(node, pause).await;
         }
@@ -243,6 +244,7 @@ impl Mount {
         self.locks().covers(to).await?;
         let changed_at =
             self.rename_in_cluster(id, (from, known.filter(|_| moved.is_none())), to, how).await?;
+        self.doubt_locks_at(to);
         match moved {
             Some(pause) => pause.renamed(to.clone()),
             // A program may have begun to write it meanwhile.

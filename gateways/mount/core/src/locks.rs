@@ -177,6 +177,11 @@ impl Locks {
         outputs
     }
 
+    /// The file may have changed in a way that its nodes do not show, so the next holder waits for a [`Job::Refresh`].
+    pub fn doubt(&mut self, key: Key) {
+        self.files.entry(key).and_modify(File::doubt);
+    }
+
     /// Whether publications of the file must be fenced by the key's lease.
     pub fn is_claimed(&self, key: Key) -> bool {
         self.files.get(&key).is_some_and(File::is_claimed)

@@ -97,6 +97,10 @@ impl File {
         self.claim.has_ranges()
     }
 
+    pub fn doubt(&mut self) {
+        self.fresh = None;
+    }
+
     /// The calls that wait.
     pub fn calls(&self) -> impl Iterator<Item = &LockCall> {
         self.waiters.iter().map(|waiter| &waiter.call)

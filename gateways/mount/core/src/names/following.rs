@@ -25,8 +25,6 @@ pub(super) struct Following {
     pub readers: BTreeSet<HandleId>,
     /// The handle that was opened last.
     pub last_opened: Option<HandleId>,
-    /// The place that it has lost last.
-    pub last_place: Option<NameInDir>,
     /// A version after which the file was rewritten or removed.
     superseded: Option<InodeId>,
     ask_at: Duration,
@@ -63,7 +61,7 @@ impl Names {
         let following = node.following.as_ref()?;
         Some(OpenVersion {
             attributes: node.attributes,
-            place: node.place.as_ref().or(following.last_place.as_ref())?.clone(),
+            place: node.place.as_ref().or(node.last_place.as_deref())?.clone(),
             readers: following.readers.iter().copied().collect(),
             is_written: node.written.is_some(),
             last_opened: following.last_opened,
@@ -101,8 +99,8 @@ impl Names {
             // The kernel still has it under the old name, and a look-up corrects both.
             return;
         }
-        if let Some(following) = self.nodes.get_mut(id).and_then(|node| node.following.as_mut()) {
-            following.last_place = Some(place);
+        if let Some(node) = self.nodes.get_mut(id) {
+            node.last_place = Some(Box::new(place));
         }
     }
 

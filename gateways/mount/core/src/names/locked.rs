@@ -47,7 +47,7 @@ impl Node {
     /// Where an open file was, until a look-up found another version or nothing there.
     fn former_place(&self) -> Option<&NameInDir> {
         let is_displaced = self.place.is_none() && !self.removed && self.view == View::Now;
-        self.following.as_ref().filter(|_| is_displaced)?.last_place.as_ref()
+        self.last_place.as_deref().filter(|_| is_displaced)
     }
 }
 
@@ -116,9 +116,21 @@ impl Names {
 
     /// Another host has removed an open file. Programs that get its lock look for that in `st_nlink`.
     pub fn found_nowhere(&mut self, id: NodeId) {
-        if let Some(node) = self.nodes.get_mut(id) {
-            node.removed = true;
+        let Some(node) = self.nodes.get_mut(id) else { return };
+        node.removed = true;
+        if let Some(place) = node.place.as_ref().or(node.last_place.as_deref()) {
+            // An answer that is still on its way must not give the file its name back.
+            self.changes += 1;
+            self.changed_names.note(self.changes, place.clone());
         }
+    }
+
+    /// The identities of the open files that are at a place, or were there until a look-up found something else.
+    pub fn open_identities(&self, place: &NameInDir) -> BTreeSet<u64> {
+        let open = self.open_files().filter_map(|id| self.nodes.get(id));
+        open.filter(|node| node.name().or_else(|| node.former_place()) == Some(place))
+            .map(|node| node.attributes.identity)
+            .collect()
     }
 
     /// The cluster has granted a lock. Returns the names that the kernel believes, and after how long it would ask by itself.

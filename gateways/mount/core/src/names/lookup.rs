@@ -166,8 +166,11 @@ impl Names {
         }
         let believed = if asked < self.locked.granted { Duration::ZERO } else { self.believed_in(view) };
         let (name_is_new, found_in) = (self.is_as_asked(view, &place, asked), place.directory);
-        let place = Some(place).filter(|_| name_is_new);
+        let (place, outdated) = if name_is_new { (Some(place), None) } else { (None, Some(place)) };
         let seen = self.nodes.found(view, place, found, asked, learned_at + believed);
+        if let Some(place) = outdated {
+            self.nodes.was_at(seen.id, place);
+        }
         self.outputs.extend(self.nodes.too_many().into_iter().map(Output::Notice));
         // A directory has one name, so the kernel moves it by itself. But while it looks a name up for a rename, it cannot take a directory
         // away from another parent: the rename fails with ESTALE, and the kernel tries it once more. By then the old name must be gone.

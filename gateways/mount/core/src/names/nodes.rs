@@ -34,6 +34,8 @@ pub(super) struct Node {
     pub changed: u64,
     /// Where it was found. `None`: no name leads to it, as far as is known here.
     pub place: Option<NameInDir>,
+    /// While it has no place: where it was seen last. The cluster can tell from this what has become of the file.
+    pub last_place: Option<Box<NameInDir>>,
     /// Of a file with hard links, whose place is in its anchor: the names by which it was found while it is open, the latest last.
     links: Vec<NameInDir>,
     /// The changes that had been made when the cluster was asked how many names it has.
@@ -86,9 +88,7 @@ impl Node {
 
     /// Returns the place that it had.
     fn set_place(&mut self, place: Option<NameInDir>) -> Option<NameInDir> {
-        if let Some(following) = &mut self.following {
-            following.last_place.clone_from(&self.place);
-        }
+        self.last_place = if place.is_none() { self.place.clone().map(Box::new) } else { None };
         std::mem::replace(&mut self.place, place)
     }
 
@@ -238,6 +238,7 @@ impl Nodes {
             known_until,
             changed: 0,
             place: None,
+            last_place: None,
             links: Vec::new(),
             counted: 0,
             linked: None,
@@ -295,6 +296,13 @@ impl Nodes {
             None => attributes,
         };
         Seen { id, attributes, is_new, former }
+    }
+
+    /// A node was found at a place that has changed since the cluster was asked.
+    pub fn was_at(&mut self, id: NodeId, place: NameInDir) {
+        if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.place.is_none()) {
+            node.last_place.get_or_insert_with(|| Box::new(place));
+        }
     }
 
     /// The kernel gets the node once more, without a name that it may believe.

@@ -135,6 +135,17 @@ fn a_second_node_of_the_file_meets_the_lock_and_is_refreshed() {
 }
 
 #[test]
+fn a_file_in_doubt_is_refreshed_for_the_next_program_of_this_host() {
+    let mut host = holding();
+    assert_eq!(host.call(2, Wait, ALL), None);
+    host.locks.doubt(KEY);
+    host.step(Event::Released(HandleId(1)));
+    assert_eq!(host.answers.remove(&2), None);
+    assert_eq!(host.work(), [Job::Refresh { node: NodeId(0), grant: None }]);
+    assert_eq!(host.answers.remove(&2), GRANTED);
+}
+
+#[test]
 fn an_interrupted_call_leaves_the_queue() {
     let mut host = Host { is_taken: true, ..Host::default() };
     assert_eq!(host.call(1, Wait, ALL), None);

@@ -2,6 +2,7 @@
 
 mod files;
 mod listings;
+mod lock_files;
 mod nearby;
 mod others;
 mod reachable;

@@ -168,7 +168,7 @@ def count_by_polling(host):
                 os.unlink(f"{host}/polled.lock")
                 done += 1
         except BlockingIOError:
-            time.sleep(0.05)
+            time.sleep(0.02 * os.urandom(1)[0] / 255)
         os.close(fd)
 
 
@@ -179,11 +179,12 @@ def count_in_shell(host):
 
 
 def counters(*hosts):
-    for name, count in ("counter", count_in_shell), ("in-place", count_in_place), ("polled", count_by_polling):
+    # Several programs of one host look the polled name up at once, so that answers overtake each other.
+    for name, count, each in ("counter", count_in_shell, 2), ("in-place", count_in_place, 2), ("polled", count_by_polling, 4):
         save(f"{hosts[0]}/{name}", "0")
-        join(*[start(count, host) for host in hosts * 2])
+        join(*[start(count, host) for host in hosts * each])
         total = int(open(f"{hosts[0]}/{name}").read())
-        assert total == 2 * len(hosts) * ADDITIONS, (name, total)
+        assert total == each * len(hosts) * ADDITIONS, (name, total)
 
 
 def hold(host):

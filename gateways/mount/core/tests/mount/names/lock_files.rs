@@ -1,0 +1,94 @@
+//! The holder of a lock file learns from `st_nlink` that the file was removed, in whatever order the answers have come (MT-14).
+
+use eggs_mount_core::request::{NameInDir, Opening};
+use eggs_mount_core::{Errno, NodeId, Reply, Request};
+use eggs_proto::{InodeId, InodeType};
+
+use super::world::{World, place};
+
+const ROOT: NodeId = NodeId::ROOT;
+const WRITES: Opening =
+    Opening { write: true, append: false, empty: false, new: false, removes_setid: false, thread: 7 };
+
+fn name() -> NameInDir {
+    place(InodeId::ROOT, "lock")
+}
+
+/// Another host makes the empty file.
+fn make(world: &mut World) {
+    let inode = world.cluster.put(InodeId::ROOT, "lock", InodeType::File);
+    world.cluster.inodes.get_mut(&inode).unwrap().attributes.size = 0;
+}
+
+/// The cluster answers a look-up. The function that is returned delivers the answer.
+fn look_up_slowly(world: &mut World, thread: u32) -> impl FnOnce(&mut World) -> NodeId + use<> {
+    let id = world.begin(Request::Lookup { parent: ROOT, name: name().name, thread });
+    let question = world.asked.remove(&id).unwrap();
+    let answer = world.cluster.answer(&question.call);
+    move |world| {
+        world.deliver(id, question, answer);
+        let Some(Ok(Reply::Entry(entry))) = world.replies.remove(&id) else { panic!() };
+        entry.shown.node
+    }
+}
+
+/// Returns `st_nlink` after what the shell does for a grant.
+fn links_under_lock(world: &mut World, node: NodeId) -> u32 {
+    if world.names.open_version(node).is_some_and(|open| !world.cluster.names.contains_key(&open.place)) {
+        world.names.found_nowhere(node);
+    }
+    links(world, node)
+}
+
+fn links(world: &mut World, node: NodeId) -> u32 {
+    let Reply::Attributes(shown) = world.ask(Request::Attributes { node }).unwrap() else { panic!() };
+    shown.links
+}
+
+/// The first open of [`WRITES`] meets another file, so the kernel will look again, and the second open is not refused.
+fn refuse_first_open(world: &mut World) {
+    make(world);
+    let former = world.lookup(ROOT, "lock");
+    world.cluster.names.remove(&name());
+    make(world);
+    assert_eq!(world.open_as(former, WRITES).err(), Some(Errno::STALE));
+}
+
+#[test]
+fn a_file_that_lost_its_name_between_look_up_and_open_has_no_link() {
+    for how in [WRITES, Opening { write: false, ..WRITES }] {
+        let mut world = World::new();
+        refuse_first_open(&mut world);
+        let node = look_up_slowly(&mut world, how.thread)(&mut world);
+        world.cluster.names.remove(&name());
+        assert_eq!(world.try_lookup(ROOT, "lock").err(), Some(Errno::NOENT));
+        world.open_as(node, how).unwrap();
+        assert_eq!(links_under_lock(&mut world, node), 0);
+    }
+}
+
+#[test]
+fn a_file_that_this_mount_removed_during_its_look_up_has_no_link() {
+    let mut world = World::new();
+    refuse_first_open(&mut world);
+    let deliver = look_up_slowly(&mut world, WRITES.thread);
+    world.ask(Request::Remove { parent: ROOT, name: name().name, is_directory: false }).unwrap();
+    let node = deliver(&mut world);
+    world.open_as(node, WRITES).unwrap();
+    assert_eq!(links_under_lock(&mut world, node), 0);
+}
+
+#[test]
+fn a_late_answer_does_not_give_a_removed_file_its_name_back() {
+    let mut world = World::new();
+    make(&mut world);
+    let node = world.lookup(ROOT, "lock");
+    world.open_as(node, WRITES).unwrap();
+    let deliver = look_up_slowly(&mut world, 8);
+    world.cluster.names.remove(&name());
+    assert_eq!(world.try_lookup(ROOT, "lock").err(), Some(Errno::NOENT));
+    assert_eq!(world.names.open_identities(&name()).len(), 1);
+    assert_eq!(links_under_lock(&mut world, node), 0);
+    assert_eq!(deliver(&mut world), node);
+    assert_eq!(links(&mut world, node), 0);
+}
