@@ -1,6 +1,7 @@
 //! `export`: directories that the janitor mirrors to buckets.
 
 use clap::{Args, Subcommand};
+use eggs_client::Client;
 use eggs_cloud::Address;
 use eggs_proto::doubt::{Destruction, Doubt};
 use eggs_trees::{About, ClusterPath, times};
@@ -58,15 +59,14 @@ impl Export {
         let out = &context.out;
         let (export, json, what) = match self.command {
             ExportCommand::Ls(json) => {
-                let exports = context.client().await?.exports().await?;
+                let exports = exports(context.client().await?).await?;
                 return match json.json {
                     true => out.json(&Value::from_iter(exports.iter().map(document))),
                     false if exports.is_empty() => out.line("there are no exports"),
                     false => {
                         let header = ["PATH", "BUCKET", "COMPLETE UP TO", "PROBLEM"];
                         out.line(table(header, &[], exports.iter().cloned().map(row)))?;
-                        exports.iter().flat_map(left_out_lines).try_for_each(|line| out.line(line))?;
-                        say_why_all_wait(context).await
+                        exports.iter().flat_map(left_out_lines).try_for_each(|line| out.line(line))
                     }
                 };
             }
@@ -91,14 +91,14 @@ impl Export {
 }
 
 /// No janitor looks at an export while the cluster is in doubt, so none reports that as its problem.
-async fn say_why_all_wait(context: &Context) -> Outcome {
-    let map = context.client().await?.cluster_map().await?;
-    match Destruction::Export.stopped_by(&map) {
-        None | Some(Doubt::Unknown) => Ok(()),
-        Some(doubt) => context
-            .out
-            .line(format_args!("\nexports wait, because {doubt}: `eggsctl status` says how to go on")),
+async fn exports(client: &Client) -> Outcome<Vec<eggs_client::Export>> {
+    let mut exports = client.exports().await?;
+    let map = client.cluster_map().await?;
+    if let Some(doubt) = Destruction::Export.stopped_by(&map).filter(|doubt| *doubt != Doubt::Unknown) {
+        let problem = format!("exports wait, because {doubt}: `eggsctl status` says how to go on");
+        exports.iter_mut().for_each(|export| export.problem = Some(problem.clone()));
     }
+    Ok(exports)
 }
 
 fn row(export: eggs_client::Export) -> [String; 4] {

@@ -42,6 +42,7 @@ fn end_doubt(ctl: &Ctl) {
 
 fn until_listed(ctl: &Ctl, words: &str) {
     until(words, TOO_LONG, || ctl.ok("export ls").text().contains(words).then_some(()));
+    until(words, TOO_LONG, || ctl.ok("export ls --json").text().contains(words).then_some(()));
 }
 
 /// Purges `/c/old`, and stops the cluster when its garbage collection has met the blocks.
