@@ -37,6 +37,9 @@ pub struct Share {
     /// Also print a random password, without which the link shows nothing
     #[arg(long)]
     password: bool,
+    /// A password that was typed after --password. Clap would take it for a subcommand.
+    #[arg(hide = true, value_name = "VALUE", value_parser = typed_password)]
+    typed_password: Option<String>,
     /// The address at which others reach the dashboard, or the URL of the port for links, as in https://files.example.org [default: that of a host of the registry]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     address: Option<String>,
@@ -71,6 +74,10 @@ fn address(text: &str) -> Result<String, String> {
     } else {
         eggs_daemon::args::advertised_address(text)
     }
+}
+
+fn typed_password(_: &str) -> Result<String, &'static str> {
+    Err("share takes one path, and --password takes no value: the password is random")
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {
