@@ -125,6 +125,12 @@ impl Backups {
             None if self.disks_with_files > 0 && self.disks().any(|place| !place.problem.is_empty()) => {
                 format!("failing; earlier ones are on {}", count(self.disks_with_files, "disk", "disks"))
             }
+            None if self.disks_with_files > 0 => {
+                format!(
+                    "of unknown age; {} backup files",
+                    count(self.disks_with_files, "disk has", "disks have")
+                )
+            }
             None => "on no disk yet".to_owned(),
         };
         if let Some(bucket) = self.bucket() {

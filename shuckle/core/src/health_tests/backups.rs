@@ -334,7 +334,10 @@ fn reports_reach_the_map_and_change_its_version_only_with_news() {
     let map = registry.map();
     assert_eq!((map.block_services[0].backup_bytes, map.block_services[0].device), (5, 6));
     assert!(map.block_services[8].is_encrypted && map.stores[1].device == 7);
-    assert_eq!(Backups::of(&map).unwrap().line(), "on 3 disks, 0 s old");
+    let mut backups = Backups::of(&map).unwrap();
+    assert_eq!(backups.line(), "on 3 disks, 0 s old");
+    backups.places.clear();
+    assert_eq!(backups.line(), "of unknown age; 1 disk has backup files");
     assert_eq!(routes(&map), routes(&before));
     assert_eq!(limited::map(&map), limited::map(&before));
 
