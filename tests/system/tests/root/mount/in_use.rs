@@ -6,6 +6,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
+use eggs_client::upkeep::Upkeep;
+use eggs_client::{Client, Options};
 use eggs_tests::{
     Ctl, MountedDirectory, Process, TOO_LONG, Up, bytes, checkout, reserve_port, runtime, scratch, until,
     until_upgraded, write_private,
@@ -139,8 +141,19 @@ fn write_through(fate: &Fate, admin: &Ctl, user: &Ctl, folder: &Path) {
     }
 }
 
-/// The move is refused while a new file is open. It cannot see the writer of an older file.
-fn move_to_another_area(ctl: &Ctl, folder: &Path) {
+/// Waits until a mount has reported that it writes the file.
+fn until_written(cluster: SocketAddr, path: &str) {
+    let runtime = runtime();
+    let client = runtime.block_on(Client::connect(Options::new(cluster.to_string()))).unwrap();
+    let inode = runtime.block_on(client.stat(path)).unwrap().inode;
+    until("the mount's report", TOO_LONG, || {
+        let found = runtime.block_on(Upkeep::new(&client).attributes_of(inode)).unwrap();
+        found.filter(|found| found.written_until > client.now().0)
+    });
+}
+
+/// The move is refused while a file is being written, whether that is new or not.
+fn move_to_another_area(ctl: &Ctl, cluster: SocketAddr, folder: &Path) {
     ctl.ok("mkdir -p /moved/below");
     for (name, ..) in WRITTEN {
         ctl.run_with(["put", "-", &format!("/moved/older-{name}")], b"older").ok();
@@ -162,13 +175,17 @@ fn move_to_another_area(ctl: &Ctl, folder: &Path) {
     });
     ctl.ok(&format!("mkdir -p /area/{own}/below /area/{other}"));
     let writers = begin("writers", [&mount.path().join("moved/older-"), folder]);
-    drop(ctl.run(["mv", "/moved", "/area/moved"]).code(0));
-    assert_eq!(ctl.names("/area"), [other.as_str(), "moved"]);
+    until_written(cluster, "/moved/older-staged");
+    let refused = ctl.run(["mv", "/moved", "/area/moved"]).code(1);
+    assert!(refused.stderr.contains("a mount has not finished"), "{}", refused.stderr);
     finish(writers);
     mount.stop();
+    drop(ctl.run(["mv", "/moved", "/area/moved"]).code(0));
+    assert_eq!(ctl.names("/area"), [other.as_str(), "moved"]);
     assert!(ctl.ok("cat /area/moved/below/new").stdout == fs::read(original).unwrap());
     for (name, ..) in WRITTEN {
-        assert_undeleted(ctl, &format!("/older-{name}.unfinished"), &folder.join(name));
+        let moved = ctl.ok(&format!("cat /area/moved/older-{name}")).stdout;
+        assert!(moved == fs::read(folder.join(name)).unwrap(), "{name}");
     }
 }
 
@@ -207,7 +224,8 @@ fn written_bytes_can_be_undeleted_whatever_has_happened_to_their_directory() {
             let user = if fate.kept_in == "/ann" { ann } else { admin };
             scope.spawn(move || write_through(fate, admin, user, folder));
         }
-        scope.spawn(move || move_to_another_area(admin, folder));
+        let address = up.address();
+        scope.spawn(move || move_to_another_area(admin, address, folder));
         kill_the_writer_of_a_linked_file(admin, folder);
     });
     admin.assert_clean();
