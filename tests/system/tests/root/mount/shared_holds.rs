@@ -13,6 +13,8 @@ use rustix::process::Signal;
 use super::names;
 
 const FILES: usize = 20;
+/// A mount takes a lease only after 32 reads of a shard within five seconds. Passes with pauses between them are too few.
+const BURST: usize = 40;
 
 fn reads(metrics: SocketAddr) -> String {
     let page = get(metrics, "/metrics").body;
@@ -23,12 +25,16 @@ fn reads(metrics: SocketAddr) -> String {
 
 /// Lists a directory, opens its files and misses a name, until all that costs no request.
 fn until_nothing_is_asked(directory: &Path, metrics: SocketAddr) {
-    until("a pass without requests", TOO_LONG, || {
-        let before = reads(metrics);
+    let pass = || {
         for name in names(directory) {
             File::open(directory.join(name)).unwrap();
             assert!(File::open(directory.join("new")).is_err());
         }
+    };
+    until("a pass without requests", TOO_LONG, || {
+        (0..BURST).for_each(|_| pass());
+        let before = reads(metrics);
+        pass();
         (reads(metrics) == before).then_some(())
     });
 }
