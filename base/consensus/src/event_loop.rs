@@ -358,11 +358,11 @@ impl EventLoop {
         if !self.ticks.is_due(now) {
             return Ok(false);
         }
-        if !self.patience.lets_tick_pass() {
-            self.ticks = Ticks::new(now);
-            return Ok(false);
+        if self.patience.lets_tick_pass() {
+            self.replicas.tick()?;
+        } else {
+            self.replicas.skip_tick();
         }
-        self.replicas.tick()?;
         self.ticks = Ticks::new(now);
         self.shared.set_clock_offset(self.replicas.clock_offset());
         *self.shared.unheard() = self.replicas.unheard();

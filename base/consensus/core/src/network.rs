@@ -47,6 +47,11 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.ticks += ticks;
     }
 
+    /// Call this instead of a [tick](Replicas::tick) that is left out. Nothing times out, but the other stores still hear this one in time.
+    pub fn skip_tick(&mut self) {
+        self.peers.hasten_heartbeats();
+    }
+
     /// Something could not be sent to a store; the leaders here need to know.
     pub fn unreachable(&mut self, store: StoreId) {
         for &id in &self.awake {

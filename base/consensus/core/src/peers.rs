@@ -206,6 +206,11 @@ impl Peers {
         due.min().unwrap_or(HEARTBEAT_TICKS)
     }
 
+    /// The next heartbeats are due a tick sooner.
+    pub(crate) fn hasten_heartbeats(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.told_at = peer.told_at.saturating_sub(1));
+    }
+
     /// Sends posted messages, and heartbeats to peers that were sent nothing for a while.
     pub(crate) fn flush(&mut self, tick: u64, now: Now, send: &mut dyn FnMut(StoreId, PeerBatch)) {
         let is_unfit = self.leaving || self.starting || self.lagging;

@@ -1,7 +1,7 @@
 //! Gives elections more time on a host that is short of CPU (CS-5).
 //!
 //! Messages of peers come through the async runtime. If they wait there while ticks go on, leaders seem silent, and their elections make
-//! more messages. With hundreds of groups, that never ends. So for a while after a group was without a leader, a tick passes only when the
+//! more messages. With hundreds of groups, that never ends. So for a while after a group has lost its leader, a tick passes only when the
 //! runtime has caught up with the one before. At other times no tick is held, because the heartbeats of a busy leader need them.
 
 use eggs_consensus_core::Role;
@@ -12,17 +12,20 @@ use tokio::task::JoinHandle;
 const WAITS: usize = 4;
 /// For how many ticks it lasts. That is enough to elect leaders, hand them over to the preferred stores, and fall asleep.
 const PATIENT_TICKS: usize = 50;
+/// Ticks that are held in a row. The probe may be stuck behind one blocked worker, while the others carry messages.
+const HELD_MAX: usize = 9;
 
 pub(super) struct Patience {
     runtime: Handle,
     ticks_left: usize,
+    held: usize,
     /// A task that was started with the last tick, and waits as often as a round trip does.
     probe: Option<JoinHandle<()>>,
 }
 
 impl Patience {
     pub(super) fn new(runtime: Handle) -> Self {
-        Patience { runtime, ticks_left: 0, probe: None }
+        Patience { runtime, ticks_left: 0, held: 0, probe: None }
     }
 
     pub(super) fn note_role(&mut self, role: Role) {
@@ -33,9 +36,12 @@ impl Patience {
 
     /// Call this when a tick is due. Returns whether it passes.
     pub(super) fn lets_tick_pass(&mut self) -> bool {
-        if self.probe.as_ref().is_some_and(|probe| !probe.is_finished()) {
+        let is_behind = self.probe.as_ref().is_some_and(|probe| !probe.is_finished());
+        if is_behind && self.held < HELD_MAX {
+            self.held += 1;
             return false;
         }
+        self.held = 0;
         self.probe = (self.ticks_left > 0).then(|| self.runtime.spawn(round_trip()));
         self.ticks_left = self.ticks_left.saturating_sub(1);
         true
@@ -70,5 +76,8 @@ mod tests {
             runtime.block_on(patience.probe.as_mut().unwrap()).unwrap();
         }
         assert_eq!(ticks(&mut patience), 10);
+
+        patience.note_role(Role::Follower { leader: None });
+        assert_eq!([ticks(&mut patience), ticks(&mut patience)], [1, 1], "a stuck probe does not stop time");
     }
 }
