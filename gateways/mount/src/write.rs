@@ -214,11 +214,13 @@ impl Mount {
         let node = self.names().written_at(place);
         self.settle_links(node).await;
         let pause = paused(self.written_at(place).as_ref()).await?;
-        let changed_at = match !is_directory && self.locks().covers(place).await? {
-            true => self.remove_covered(place).await?,
-            false => self.cluster.remove(place, is_directory).await?,
+        let removed = match !is_directory && self.locks().covers(place).await? {
+            true => self.remove_covered(place).await,
+            false => self.cluster.remove(place, is_directory).await,
         };
+        // It may have taken effect in spite of an error.
         self.doubt_locks_at(place);
+        let changed_at = removed?;
         if let Some(pause) = pause {
             self.lost_name(node, pause).await;
         }
@@ -242,9 +244,9 @@ impl Mount {
         }
         let (moved, other) = (paused(moved.as_ref()).await?, paused(other.as_ref()).await?);
         self.locks().covers(to).await?;
-        let changed_at =
-            self.rename_in_cluster(id, (from, known.filter(|_| moved.is_none())), to, how).await?;
+        let renamed = self.rename_in_cluster(id, (from, known.filter(|_| moved.is_none())), to, how).await;
         self.doubt_locks_at(to);
+        let changed_at = renamed?;
         match moved {
             Some(pause) => pause.renamed(to.clone()),
             // A program may have begun to write it meanwhile.

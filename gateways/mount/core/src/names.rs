@@ -109,6 +109,8 @@ pub struct Names {
     /// Changes made through this mount.
     changes: u64,
     changed_names: RecentNames,
+    /// What was at each place that is being removed.
+    removing: BTreeMap<NameInDir, NodeId>,
     nearby: Nearby,
     kept: Kept,
     walk: Walk,
@@ -169,6 +171,7 @@ impl Names {
             former_files: BTreeSet::new(),
             changes: 0,
             changed_names: RecentNames::default(),
+            removing: BTreeMap::new(),
             nearby: Nearby::default(),
             kept: Kept::default(),
             walk: Walk::default(),

@@ -116,12 +116,9 @@ impl Names {
 
     /// Another host has removed an open file. Programs that get its lock look for that in `st_nlink`.
     pub fn found_nowhere(&mut self, id: NodeId) {
-        let Some(node) = self.nodes.get_mut(id) else { return };
-        node.removed = true;
-        if let Some(place) = node.place.as_ref().or(node.last_place.as_deref()) {
-            // An answer that is still on its way must not give the file its name back.
-            self.changes += 1;
-            self.changed_names.note(self.changes, place.clone());
+        self.changes += 1;
+        if let Some(node) = self.nodes.get_mut(id) {
+            node.lose_last_name(self.changes);
         }
     }
 

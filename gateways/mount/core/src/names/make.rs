@@ -57,15 +57,24 @@ impl Names {
     }
 
     pub(super) fn remove(&mut self, parent: NodeId, name: &Bytes, is_directory: bool) -> Decision {
-        Ok(Next::Ask(Call::Remove { place: self.place_to_change(parent, name)?, is_directory }))
+        let place = self.place_to_change(parent, name)?;
+        if let Some(node) = self.nodes.at(View::Now, &place) {
+            self.removing.insert(place.clone(), node);
+        }
+        Ok(Next::Ask(Call::Remove { place, is_directory }))
     }
 
     pub(super) fn have_removed(&mut self, parent: NodeId, question: &Question, answer: Outcome) -> Decision {
         let Call::Remove { place, .. } = &question.call else { return Err(Errno::IO) };
+        let before = self.removing.remove(place);
         let Answer::Changed(changed_at) = answer? else { return Err(Errno::IO) };
         self.has_changed(parent, place, changed_at);
         self.nodes.recount(self.changes);
         self.nodes.take_link(place);
+        if let Some(node) = before.and_then(|id| self.nodes.get_mut(id)) {
+            // A look-up may have missed the name before this answer came.
+            node.removed |= node.place.is_none();
+        }
         self.nodes.remove(View::Now, place);
         Ok(Next::Reply(Reply::Done))
     }

@@ -92,6 +92,14 @@ impl Node {
         std::mem::replace(&mut self.place, place)
     }
 
+    /// The file has no name any more. `change` is the number of this change.
+    pub fn lose_last_name(&mut self, change: u64) {
+        (self.removed, self.changed, self.counted) = (true, change, change);
+        if let Some(links) = &mut self.attributes.links {
+            links.names = 0;
+        }
+    }
+
     pub fn is_same_file(&self, other: &Attributes) -> bool {
         other.is_file() && self.attributes.is_file() && self.attributes.identity == other.identity
     }
@@ -298,10 +306,16 @@ impl Nodes {
         Seen { id, attributes, is_new, former }
     }
 
+    /// Whether an answer about this version may be older than the news that its file was removed.
+    pub fn is_removed_since(&self, view: View, inode: InodeId, asked: u64) -> bool {
+        let node = self.of_inode(view, inode).and_then(|id| self.get(id));
+        node.is_some_and(|node| node.removed && asked < node.changed)
+    }
+
     /// A node was found at a place that has changed since the cluster was asked.
     pub fn was_at(&mut self, id: NodeId, place: NameInDir) {
         if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.place.is_none()) {
-            node.last_place.get_or_insert_with(|| Box::new(place));
+            node.last_place = Some(Box::new(place));
         }
     }
 

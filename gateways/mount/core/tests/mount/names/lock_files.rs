@@ -79,6 +79,20 @@ fn a_file_that_this_mount_removed_during_its_look_up_has_no_link() {
 }
 
 #[test]
+fn a_file_whose_removal_a_look_up_has_overtaken_has_no_link() {
+    let mut world = World::new();
+    make(&mut world);
+    let node = world.lookup(ROOT, "lock");
+    world.open_as(node, WRITES).unwrap();
+    let id = world.begin(Request::Remove { parent: ROOT, name: name().name, is_directory: false });
+    let question = world.asked.remove(&id).unwrap();
+    let answer = world.cluster.answer(&question.call);
+    assert_eq!(world.try_lookup(ROOT, "lock").err(), Some(Errno::NOENT));
+    world.deliver(id, question, answer);
+    assert_eq!(links(&mut world, node), 0);
+}
+
+#[test]
 fn a_late_answer_does_not_give_a_removed_file_its_name_back() {
     let mut world = World::new();
     make(&mut world);
