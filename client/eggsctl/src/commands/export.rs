@@ -95,8 +95,11 @@ async fn exports(client: &Client) -> Outcome<Vec<eggs_client::Export>> {
     let mut exports = client.exports().await?;
     let map = client.cluster_map().await?;
     if let Some(doubt) = Destruction::Export.stopped_by(&map).filter(|doubt| *doubt != Doubt::Unknown) {
-        let problem = format!("exports wait, because {doubt}: `eggsctl status` says how to go on");
-        exports.iter_mut().for_each(|export| export.problem = Some(problem.clone()));
+        let wait = format!("exports wait, because {doubt}: `eggsctl status` says how to go on");
+        for export in &mut exports {
+            let own = export.problem.take().map(|own| format!("{own}; "));
+            export.problem = Some(own.unwrap_or_default() + &wait);
+        }
     }
     Ok(exports)
 }
