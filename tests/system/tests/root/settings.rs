@@ -243,11 +243,15 @@ impl Cell<'_> {
                 writer.ok(&format!("mkdir -p {base}/next/d/sub"));
                 let published =
                     writer.run(format!("publish {base}/next{below} {base}/top{below}").split(' '));
-                // It has a note about versions.
-                if change == Change::Publish && self.setting == Setting::Policies {
-                    let _ = published.code(0);
-                } else {
-                    published.ok();
+                // These settings now apply to other files, and a note says so.
+                let note = match self.setting {
+                    Setting::Policies => Some("the policy expire deletes files there"),
+                    Setting::ShareLinks => Some("a share link of another user may show files there"),
+                    _ => None,
+                };
+                match note {
+                    Some(note) => assert!(published.code(0).stderr.contains(note), "{note}"),
+                    None => drop(published.ok()),
                 }
             }
             Change::RemoveAndMake => {
