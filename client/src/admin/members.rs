@@ -10,6 +10,8 @@ use crate::error::Result;
 
 /// Between looks at a cluster that is being waited for.
 const LOOKED_EVERY: Duration = Duration::from_millis(200);
+/// The last looks of a wait have little time. A registry that has been silent for less than this is not called unreachable because of them.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
 
 /// # Administration: replicas
 impl Client {
@@ -54,16 +56,19 @@ impl Client {
         mut judge: impl FnMut(&pb::ClusterMapReply) -> Option<T>,
     ) -> Result<Option<T>> {
         let started = Instant::now();
+        let mut answered_at: Option<Instant> = None;
         loop {
             let left = timeout.saturating_sub(started.elapsed());
+            let has_just_answered = answered_at.is_some_and(|at| at.elapsed() < SILENCE_MIN);
             match self.shared.fetch_map(left.max(LOOKED_EVERY).min(self.shared.options.timeout)).await {
                 Ok(map) => {
+                    answered_at = Some(Instant::now());
                     self.shared.learn(&map);
                     if let Some(found) = judge(&map) {
                         return Ok(Some(found));
                     }
                 }
-                Err(error) if error.is_unreachable() && !left.is_zero() => {
+                Err(error) if error.is_unreachable() && (!left.is_zero() || has_just_answered) => {
                     tracing::debug!(%error, "waiting for the registry");
                 }
                 Err(error) => return Err(error),
