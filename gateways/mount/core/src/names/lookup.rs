@@ -166,7 +166,8 @@ impl Names {
         }
         let believed = if asked < self.locked.granted { Duration::ZERO } else { self.believed_in(view) };
         let is_removed = self.nodes.is_removed_since(view, found.attributes.inode, asked);
-        let (name_is_new, found_in) = (self.is_as_asked(view, &place, asked) && !is_removed, place.directory);
+        let name_is_new = self.is_as_asked(view, &place, asked) && !is_removed;
+        let found_in = place.directory;
         let (place, outdated) = if name_is_new { (Some(place), None) } else { (None, Some(place)) };
         let seen = self.nodes.found(view, place, found, asked, learned_at + believed);
         if let Some(place) = outdated {
