@@ -467,13 +467,24 @@ impl Registry {
             }
         };
         let applied = self.inner.shell.agreed(GROUP, written).await?;
-        if matches!(applied, Applied::Reply(_)) {
+        let is_logged = matches!(applied, Applied::Reply(_));
+        if is_logged {
             self.inner.news.notify_one();
             if changes_areas {
                 self.inner.areas_changed.notify_one();
             }
         }
-        decode(applied).map(|answer| self.complete(answer))
+        let answer = decode(applied)?;
+        if !is_logged && write != WriteId::NONE && matches!(answer, Answer::Error(_)) {
+            self.confirm_leader().await?;
+        }
+        Ok(self.complete(answer))
+    }
+
+    /// Asks the others whether this replica still leads. One that was replaced would refuse writes by outdated rows (RG-31).
+    async fn confirm_leader(&self) -> Result<(), pb::Error> {
+        let read = |views: &Views<'_>, _: Time| views.get(GROUP).map(|_| Ok(()));
+        self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
     /// The numbers under which the log remembers the answer (RG-31).

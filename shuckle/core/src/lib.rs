@@ -68,7 +68,8 @@
 //!   cluster secret is sent.
 //! - **RG-27** A login, an invitation or an access key that was made under another cluster secret is refused.
 //! - **RG-31** From level 3 on, a write with a session is applied at most once, and a repetition gets the first answer,
-//!   whatever was written in between. So a write is logged even if it changes nothing. Only refusals may not be logged.
+//!   whatever was written in between. So a write is logged even if it changes nothing. Only refusals may not be logged,
+//!   and a leader sends one only after a quorum has confirmed that it still leads.
 //! - **RG-32** A map that is sent has every write that was answered before it was asked for. It is built again only after
 //!   a write, a report or 0.2 s, however many callers ask. A client gets no new routes while only figures
 //!   change.

@@ -5,33 +5,16 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use eggs_daemon::registry::Registry;
 use eggs_proto::flags::{DECOMMISSIONED, NO_WRITE};
-use eggs_proto::limits::{NOTHING_AT_RISK, PROTOCOL_VERSION};
+use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair, JanitorTaskRestripe};
 use eggs_proto::pb::StoreKind::StoreShard;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::pb::registry_service_client::RegistryServiceClient;
 use eggs_proto::{InodeId, pb};
 use eggs_shuckle_core::{is_write, operation_name};
 use prost::Message;
 
-use crate::support::{SECRET, Shuckle, disk, disks, eventually, register, store};
-
-/// Sends a request as the first one of `session`.
-async fn send(shuckle: &Shuckle, session: u64, op: &Op) -> Answer {
-    let header = pb::RequestHeader {
-        version: PROTOCOL_VERSION,
-        cluster_id: shuckle.service.cluster().unwrap().0.to_vec().into(),
-        secret: SECRET.to_vec().into(),
-        session,
-        sequence: 1,
-        ..Default::default()
-    };
-    let endpoint = tonic::transport::Endpoint::new(format!("http://{}", shuckle.address)).unwrap();
-    let mut client = RegistryServiceClient::new(endpoint.connect().await.unwrap());
-    let request = pb::RegistryRequest { header: Some(header), op: Some(op.clone()) };
-    client.call(request).await.unwrap().into_inner().result.unwrap()
-}
+use crate::support::{SECRET, Shuckle, disk, disks, eventually, register, send, store};
 
 /// All that writes can change.
 async fn rows(registry: &Registry) -> String {

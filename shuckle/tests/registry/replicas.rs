@@ -4,9 +4,10 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use crate::support::{SECRET, Shuckle, config, disk, disks, eventually, join, listener, register};
+use crate::support::{SECRET, Shuckle, config, disk, disks, eventually, join, listener, register, send};
 use eggs_daemon::Secret;
 use eggs_daemon::registry::Registry;
+use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::{GroupId, flags, pb};
 use eggs_shuckle::{Config, OpenError, SecretSource};
 use tokio::net::TcpListener;
@@ -119,6 +120,32 @@ async fn three_found_one_cluster_and_bear_the_loss_of_one() {
     let known = last.json("/api/v1/cluster").await;
     assert_eq!(known["stores"].as_array().map(Vec::len), Some(3), "what was known is shown: {known}");
     shuckles.remove(0).stop().await;
+}
+
+/// RG-31. For all that it knows, the others have elected another leader, which has made that invitation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_leader_that_is_cut_off_refuses_no_write_by_its_rows() {
+    let root = tempfile::tempdir().unwrap();
+    let (listeners, _, peers) = three_listeners().await;
+    let mut shuckles = Vec::new();
+    for (host, listener) in listeners.into_iter().enumerate() {
+        shuckles.push(open(root.path(), host, &peers, listener).await);
+    }
+    wait_for_three(&join(&peers, Some(SECRET)).await).await;
+    let request = pb::registry_request::Op::Join(pb::Join { number: vec![7; 32].into() });
+    let is_refusal =
+        |answer: &Answer| matches!(answer, Answer::Error(error) if error.message.contains("invitation"));
+    eventually("a leader with a quorum refuses it", async || {
+        let leads = leader(&shuckles).await;
+        is_refusal(&send(&shuckles[leads], 1, &request).await)
+    })
+    .await;
+
+    let alone = shuckles.remove(leader(&shuckles).await);
+    tokio::join!(shuckles.remove(1).stop(), shuckles.remove(0).stop());
+    let answer = send(&alone, 2, &request).await;
+    assert!(matches!(answer, Answer::Error(_)) && !is_refusal(&answer), "{answer:?}");
+    alone.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

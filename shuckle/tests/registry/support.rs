@@ -10,10 +10,11 @@ use eggs_consensus::peer_streams;
 use eggs_daemon::registry::{Registry, RegistryCallError};
 use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, Secret, metrics};
-use eggs_proto::limits::LEVEL;
+use eggs_proto::limits::{LEVEL, PROTOCOL_VERSION};
 use eggs_proto::pb::StoreKind;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
+use eggs_proto::pb::registry_service_client::RegistryServiceClient;
 use eggs_proto::{RegistryError, ServiceError, pb};
 use eggs_shuckle::{Config, OpenError, SecretSource, Service};
 use tokio::net::TcpListener;
@@ -189,4 +190,20 @@ pub async fn refused(registry: &Registry, op: Op) -> RegistryError {
         Err(RegistryCallError::Refused { error, .. }) => RegistryError::from_code(error.code).unwrap(),
         other => panic!("not refused: {other:?}"),
     }
+}
+
+/// Sends a request as the first one of `session`.
+pub async fn send(shuckle: &Shuckle, session: u64, op: &Op) -> Answer {
+    let header = pb::RequestHeader {
+        version: PROTOCOL_VERSION,
+        cluster_id: shuckle.service.cluster().unwrap().0.to_vec().into(),
+        secret: SECRET.to_vec().into(),
+        session,
+        sequence: 1,
+        ..Default::default()
+    };
+    let endpoint = tonic::transport::Endpoint::new(format!("http://{}", shuckle.address)).unwrap();
+    let mut client = RegistryServiceClient::new(endpoint.connect().await.unwrap());
+    let request = pb::RegistryRequest { header: Some(header), op: Some(op.clone()) };
+    client.call(request).await.unwrap().into_inner().result.unwrap()
 }

@@ -44,6 +44,8 @@ enum Reading {
     Pins(Time),
     Pass(pb::GetPass),
     Rows(pb::ReadRegistry),
+    /// The refusal of a write, which is not in the log.
+    Refusal(pb::Error),
 }
 
 impl Registry {
@@ -164,7 +166,7 @@ impl Registry {
         Ok(match offered? {
             Offered::Proposed => None,
             Offered::Repeated(first) => Some(result_of(first)),
-            Offered::Refused(error) => Some(Answer::Error(error)),
+            Offered::Refused(error) => self.read(kernel, waiter, Reading::Refusal(error))?,
             Offered::Busy => Some(Answer::Error(RegistryError::Busy.bare())),
             Offered::NotLeader => Some(self.not_leader()),
         })
@@ -193,6 +195,7 @@ impl Registry {
         let answer = match reading {
             Reading::Pins(now) => list_pins(view, *now).map(Answer::ListPins),
             Reading::Rows(op) => read_rows(view, op).map(Answer::RegistryRows),
+            Reading::Refusal(error) => Ok(Answer::Error(error.clone())),
             Reading::Pass(op) => get_pass(view, op).map(|pass| match pass {
                 Ok(pass) => Answer::Pass(signed(&pass, &self.cluster.pass_key())),
                 Err(error) => Answer::Error(error),
