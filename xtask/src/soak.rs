@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 
 use crate::fuzz::Fuzz;
@@ -93,11 +93,15 @@ impl Soak {
 
     fn seeds(&self) -> Result<()> {
         let program = self.profile.simulation()?;
+        let mut failed = Vec::new();
         for (workload, seeds) in SEEDS {
             let mut simulation = Command::new(&program);
             simulation.args(["--workload", workload, "--seeds", seeds]);
-            run(simulation)?;
+            if run(simulation).is_err() {
+                failed.push(workload);
+            }
         }
+        ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
         Ok(())
     }
 }
