@@ -50,6 +50,26 @@ fn at_rest_time_passes_in_steps_from_heartbeat_to_heartbeat() {
     assert!(passed >= 4, "a store is not silent after {passed} ticks");
 }
 
+/// CS-5.
+#[test]
+fn a_store_whose_ticks_are_held_is_still_heard() {
+    let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
+    let leader = net.elect();
+    net.ticks(40);
+    for _ in 0..40 {
+        net.now += TICK.as_nanos() as u64;
+        for id in 1..=3 {
+            match id == leader {
+                true => net.host(id).skip_tick(),
+                false => net.host(id).tick().unwrap(),
+            }
+            net.turn(id);
+        }
+        net.settle();
+        assert!(net.hosts.values().all(|host| host.status(GROUP).unwrap().asleep));
+    }
+}
+
 /// All sleep, and none of them would notice that the group has no leader.
 #[test]
 fn a_leader_that_is_deposed_in_its_sleep_wakes() {
