@@ -33,7 +33,8 @@ const ASIDE: &str = "before-restore-";
 /// An empty file in the registry's store. Until that store has run, it says that the secret beside it is not the old cluster's.
 const NEW_SECRET: &str = "has-new-secret";
 /// These do not show whose a directory is.
-const NEUTRAL: [&str; 6] = ["lost+found", "LOCK", "log", "registries", "s3-address", "grown.toml"];
+const NEUTRAL: [&str; 7] =
+    ["lost+found", "LOCK", "log", "registries", "s3-address", "listen-address", "grown.toml"];
 /// A killed process may take a moment to release its locks.
 const LOCK_TRIES: usize = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);

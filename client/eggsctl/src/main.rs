@@ -32,8 +32,8 @@ mod progress;
 mod prompt;
 mod restoring;
 mod roles;
-mod s3_note;
 mod spans;
+mod start_notes;
 mod stderr;
 mod tables;
 

@@ -13,7 +13,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{extend, json_time, table};
 use crate::roles::TypedRole;
 use crate::roles::state;
-use crate::s3_note;
+use crate::start_notes;
 
 /// The default of `eggsctl up --s3`. The cluster does not know where its gateways are.
 const ENDPOINT: &str = "http://127.0.0.1:9000";
@@ -241,7 +241,7 @@ impl KeyAdd {
 /// The gateway that `up` has last run for this cluster, if its data directory is on this machine.
 async fn endpoint_of_up(client: &Client) -> Option<String> {
     let map = client.cluster_map().await.ok()?;
-    s3_note::endpoint(&eggs_embedded::data_of(client.cluster_id(), &map)?)
+    start_notes::s3_endpoint(&eggs_embedded::data_of(client.cluster_id(), &map)?)
 }
 
 impl KeyList {

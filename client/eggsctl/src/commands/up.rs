@@ -26,7 +26,8 @@ use crate::build;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
-use crate::{logs, s3_note};
+use crate::logs;
+use crate::start_notes::Note;
 
 /// How often a start says how many shards are left to check.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -151,6 +152,26 @@ impl Up {
         Ok(())
     }
 
+    /// Records that other machines can reach this start, or warns if they could reach only an earlier one. The note must not open the
+    /// port: a start without options listens on loopback.
+    fn note_listen(&self, data: &Path) {
+        if !self.listen.ip().is_loopback() {
+            let advertise = self.typed_advertise().map(|address| format!(" --advertise {address}"));
+            Note::Listen
+                .write(data, &[&format!("--listen {}{}", self.listen, advertise.unwrap_or_default())]);
+        } else if let Some(options) = Note::Listen.typed(data) {
+            eprintln!(
+                "eggsctl: up: other machines cannot reach this cluster, but an earlier start had {options}: give that at every start, or delete {} to end this warning",
+                Note::Listen.path(data).display()
+            );
+        }
+    }
+
+    fn typed_advertise(&self) -> Option<String> {
+        let (host, port) = self.advertise.as_ref()?;
+        Some(port.map_or_else(|| host.clone(), |port| format!("{host}:{port}")))
+    }
+
     pub async fn run(mut self, context: &Context) -> Outcome {
         let data = data_directory(self.data.as_deref())?;
         self.keep_address(&data)?;
@@ -181,6 +202,7 @@ impl Up {
         let pid_file = PidFile::create(&data).about(data.display())?;
         warn_of_disks(&cluster);
         note_s3(&data, self.s3.zip(endpoint));
+        self.note_listen(&data);
         let s3 = gateway
             .as_ref()
             .map(|gateway| format!("{}://{}/", gateway.scheme(), reachable(gateway.address())));
@@ -327,12 +349,7 @@ impl Up {
             memory.iter().filter_map(|&(name, bytes)| Some(format!("--{name}-memory={}K", bytes? >> 10))),
         );
         command.args(self.read_lease.then_some("--read-lease")).args(self.closed.then_some("--closed"));
-        if let Some((host, port)) = &self.advertise {
-            command.arg(format!(
-                "--advertise={host}{}",
-                port.map(|port| format!(":{port}")).unwrap_or_default()
-            ));
-        }
+        command.args(self.typed_advertise().map(|address| format!("--advertise={address}")));
         command.args(self.s3.map(|address| format!("--s3={address}"))).args(self.gateway.to_flags()?);
         command.args(self.certificate.to_flags()?);
         command.args(self.janitor.to_flags()).args(self.no_janitor.then_some("--no-janitor"));
@@ -383,11 +400,11 @@ fn warn_of_disks(cluster: &Cluster) {
 /// certificate and its other settings.
 fn note_s3(data: &Path, s3: Option<(SocketAddr, String)>) {
     if let Some((typed, endpoint)) = s3 {
-        s3_note::write(data, typed, &endpoint);
-    } else if let Some(address) = s3_note::typed(data) {
+        Note::S3.write(data, &[&typed.to_string(), &endpoint]);
+    } else if let Some(address) = Note::S3.typed(data) {
         eprintln!(
             "eggsctl: up: S3 is off, but an earlier start had --s3 {address}: give that at every start, or delete {} to end this warning",
-            s3_note::path(data).display()
+            Note::S3.path(data).display()
         );
     }
 }

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use eggs_tests::{Outcome, TOO_LONG, Up, bytes, listing, program, remove_folder, run, scratch, until};
+use eggs_tests::{
+    Outcome, Process, TOO_LONG, Up, bytes, listing, program, remove_folder, run, scratch, until,
+};
 use serde_json::Value;
 
 fn text(path: &Path) -> &str {
@@ -190,11 +192,15 @@ fn disks_keep_their_names_in_a_restore() {
 }
 
 #[test]
-fn a_start_that_drops_s3_says_so() {
+fn a_start_that_drops_s3_or_its_address_says_so() {
     let folder = scratch();
     let data = folder.path().join("data");
-    Up::start_with(&data, &["--s3", "127.0.0.1:0"]).stop();
+    let mut first = program("eggsctl");
+    first.args(["up", "--data", text(&data), "--s3", "127.0.0.1:0"]);
+    first.args(["--listen", "0.0.0.0:0", "--advertise", "127.0.0.1", "--closed"]);
+    Up::ready(Process::spawn("up", &mut first), &data).stop();
     let _detached = Detached(&data);
     let said = up_in(folder.path(), &data, &["--detach"]).code(0).stderr;
+    assert!(said.contains("an earlier start had --listen 0.0.0.0:0 --advertise 127.0.0.1:"), "{said}");
     assert!(said.contains("S3 is off, but an earlier start had --s3 127.0.0.1:0"), "{said}");
 }
