@@ -56,8 +56,11 @@ fn can_lose(map: &pb::ClusterMapReply) -> String {
 
 #[test]
 fn folders_on_one_device_are_lost_together() {
-    let all =
-        |disks| format!("all {disks} {EVERYTHING}: losing it loses everything; add a bucket or use --disk");
+    let all = |disks| {
+        format!(
+            "all {disks} {EVERYTHING}: losing it loses everything; add a bucket, or a --disk on another device"
+        )
+    };
     let single = "the metadata has no replica to spare";
     for (replicas, disks, said) in [
         (&[9][..], &[9; 8][..], format!("no host and no device; {}", all(8))),

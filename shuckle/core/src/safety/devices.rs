@@ -108,7 +108,9 @@ impl Devices {
             (None, Some(bucket)) => {
                 format!("losing it loses everything until the backup in {bucket} is complete")
             }
-            (None, None) => "losing it loses everything; add a bucket or use --disk".to_owned(),
+            (None, None) => {
+                "losing it loses everything; add a bucket, or a --disk on another device".to_owned()
+            }
         };
         Some(format!("{disks} and the metadata are on one device: {then}"))
     }

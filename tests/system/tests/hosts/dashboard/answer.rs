@@ -31,7 +31,7 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
     );
     assert_eq!(
         well["detail"],
-        "All 7 disks and the metadata are on one device: losing it loses everything; add a bucket or use --disk."
+        "All 7 disks and the metadata are on one device: losing it loses everything; add a bucket, or a --disk on another device."
     );
 
     remove_folder(up.data().join("disks/02"));
