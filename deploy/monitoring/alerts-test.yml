@@ -12,7 +12,7 @@ tests:
         eval_time: 10m
         exp_alerts:
           - exp_labels: { severity: critical }
-            exp_annotations: { summary: "Files have lost more blocks than their parity: `eggsctl verify -r /` names them" }
+            exp_annotations: { summary: "Files have lost more blocks than their parity: `eggsctl verify -r / --history` names them" }
   - interval: 1m
     input_series:
       - { series: 'eggs_shuckle_unreadable_files', values: 0x9 2x9 }

@@ -53,7 +53,7 @@ impl LostSpans {
                 spans,
                 files = named(&files),
                 borrowers = (!borrowers.is_empty()).then(|| named(&borrowers)),
-                "spans have lost more blocks than their parity; `eggsctl verify -r /` lists their files"
+                "spans have lost more blocks than their parity; `eggsctl verify -r / --history` lists their files"
             );
         }
     }

@@ -29,6 +29,8 @@ pub enum Event<'a> {
     Differs(&'a crate::Difference),
     /// [`Trees::verify`](crate::Trees::verify) has read a file, with or without faults.
     Verified { path: &'a TreePath, verified: &'a Verified },
+    /// The same for a file in history, which had this path until `died_at`.
+    VerifiedVersion { path: &'a TreePath, died_at: Time, verified: &'a Verified },
     /// [`Trees::verify`](crate::Trees::verify) could not verify this path. [`Event::Refused`] follows, whose subject may be above it.
     NotVerified { path: &'a TreePath, error: &'a Error },
     /// [`Trees::cache`](crate::Trees::cache) has looked at a file, or has warmed it.

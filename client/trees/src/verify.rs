@@ -1,8 +1,10 @@
 //! Reads every block of files, with parity, and reports everything that is not as it was written.
 
+mod history;
+
 use std::sync::Arc;
 
-use eggs_client::{Entry, Verified};
+use eggs_client::{ClientError, Entry, Metadata, Verified, View};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
@@ -23,6 +25,8 @@ options! {
         recursive: bool,
         /// Does not report missing and damaged blocks to the registry, which would have them repaired.
         no_repair: bool,
+        /// Also verifies deleted files and earlier versions. A path may then be the name of something deleted.
+        history: bool,
     }
 }
 
@@ -62,7 +66,8 @@ impl Verification {
 }
 
 impl Trees {
-    /// Reads all blocks of files, and checks their CRCs and their parity. Reports [`Event::Verified`] for each file.
+    /// Reads all blocks of files, and checks their CRCs and their parity. Reports [`Event::Verified`] for each file,
+    /// and [`Event::VerifiedVersion`] for each one in history.
     ///
     /// Damage is not an error: see [`Verification::faults`]. Links at the end of `paths` are followed.
     pub fn verify<'a>(
@@ -91,6 +96,8 @@ struct File {
     path: TreePath,
     inode: InodeId,
     size: u64,
+    /// Set for a file in history.
+    died_at: Option<Time>,
 }
 
 impl VerifyTree {
@@ -99,18 +106,41 @@ impl VerifyTree {
         let mut files = Vec::new();
         let mut trees = Vec::new();
         for path in paths {
-            match stat_behind_links(&view, path).await {
-                Ok(found) if found.is_directory() && !self.options.recursive => {
-                    let error = Error::refused(path, "is a directory").with_hint(Hint::VerifyRecursively);
-                    self.run.tolerate(self.refused(&path.into(), error))?;
+            match self.find(&view, path).await {
+                Ok(Some(found)) if found.is_directory() => {
+                    trees.push(Node::root(found.inode, path.into(), ()))
                 }
-                Ok(found) if found.is_directory() => trees.push(Node::root(found.inode, path.into(), ())),
-                Ok(found) => files.push(File { path: path.into(), inode: found.inode, size: found.size }),
-                Err(error) => self.run.tolerate(self.refused(&path.into(), error))?,
+                Ok(Some(Metadata { inode, size, .. })) => {
+                    files.push(File { path: path.into(), inode, size, died_at: None });
+                }
+                Ok(None) => {}
+                Err(error) => self.run.tolerate(error)?,
             }
         }
         self.files(files).await?;
         pages::visit(self.clone(), &view, trees, &self.run).await
+    }
+
+    /// Looks a path up, and verifies its history if that is wanted. `None`: it is only in history.
+    async fn find(self: &Arc<Self>, view: &View, path: &ClusterPath) -> Result<Option<Metadata>> {
+        let refused = |error| self.refused(&path.into(), error);
+        match stat_behind_links(view, path).await {
+            Ok(found) if found.is_directory() && !self.options.recursive => Err(refused(is_directory(path))),
+            Ok(found) if self.options.history => {
+                self.run.is_refused(self.history(path, Some(&found)).await.map(drop))?;
+                Ok(Some(found))
+            }
+            Ok(found) => Ok(Some(found)),
+            Err(error)
+                if self.options.history && error.client_error().is_some_and(ClientError::is_not_found) =>
+            {
+                match self.history(path, None).await? {
+                    true => Ok(None),
+                    false => Err(refused(error)),
+                }
+            }
+            Err(error) => Err(refused(error)),
+        }
     }
 
     /// Counts and reports a path that could not be verified.
@@ -125,7 +155,7 @@ impl VerifyTree {
         self.run.each(files, |file| self.file(file)).await
     }
 
-    async fn file(&self, File { path, inode, size }: File) -> Result {
+    async fn file(&self, File { path, inode, size, died_at }: File) -> Result {
         let _room = self.budget.room((2 * size).min(FILE_BYTES_MAX)).await;
         let mut counter = self.run.progress().counter(0, 1.0);
         let verified = match self.run.client().verify(inode, !self.options.no_repair, &mut counter).await {
@@ -135,8 +165,16 @@ impl VerifyTree {
         };
         self.run.progress().files(1);
         self.sum.lock().add(&verified);
-        self.run.report(Event::Verified { path: &path, verified: &verified })
+        let (path, verified) = (&path, &verified);
+        self.run.report(match died_at {
+            Some(died_at) => Event::VerifiedVersion { path, died_at, verified },
+            None => Event::Verified { path, verified },
+        })
     }
+}
+
+fn is_directory(path: &ClusterPath) -> Error {
+    Error::refused(path, "is a directory").with_hint(Hint::VerifyRecursively)
 }
 
 impl PageVisitor for VerifyTree {
@@ -152,6 +190,7 @@ impl PageVisitor for VerifyTree {
             path: node.path.join(&entry.name),
             inode: entry.target,
             size: entry.metadata.map_or(0, |found| found.size),
+            died_at: None,
         };
         let files = entries.into_iter().filter(|entry| entry.target.is_file()).map(file).collect();
         self.files(files).await

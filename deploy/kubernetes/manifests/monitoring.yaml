@@ -19,7 +19,7 @@ spec:
         - alert: EggsDataLost
           expr: max by (eggsfs_cluster) (eggs_shuckle_lost_spans) > 0
           labels: { severity: critical }
-          annotations: { summary: "Files have lost more blocks than their parity: `eggsctl verify -r /` names them" }
+          annotations: { summary: "Files have lost more blocks than their parity: `eggsctl verify -r / --history` names them" }
         - alert: EggsFilesUnreadable
           expr: max by (eggsfs_cluster) (eggs_shuckle_unreadable_files) > 0
           labels: { severity: critical }

@@ -269,7 +269,7 @@ fn what_is_due_is_said_until_it_is_done() {
     assert_eq!(
         registry.repairs(),
         [
-            "3 spans have lost more blocks than their parity: `eggsctl verify -r /` names the files",
+            "3 spans have lost more blocks than their parity: `eggsctl verify -r / --history` names the files",
             "repairing disk b:/disks/01: 12 % of 2.8 TiB, 22 min left; waits",
             "repair: 3 disks are away"
         ]
@@ -282,7 +282,7 @@ fn what_is_due_is_said_until_it_is_done() {
     registry.report_work(7, vec![done.clone(), damaged], vec![]);
     assert_eq!(
         registry.repairs(),
-        ["2 spans have lost more blocks than their parity: `eggsctl verify -r /` names the files"],
+        ["2 spans have lost more blocks than their parity: `eggsctl verify -r / --history` names the files"],
         "of no disk that is to be emptied"
     );
     registry.report_work(7, vec![done.clone()], vec![]);

@@ -150,7 +150,7 @@ fn print_fates(out: &Out, data: &Path, fates: &Fates, lost: &BTreeSet<String>, r
         out.line("- The last changes may be missing, if they had not reached this host.")?;
         out.line(format_args!(
             "- The contents of files may be lost with the disks of {names}. With three hosts and the default policies, these are all \
-             files over 64 KiB. Afterwards, `eggsctl verify -r /` names the files."
+             files over 64 KiB. Afterwards, `eggsctl verify -r / --history` names the files."
         ))?;
         out.line(format_args!(
             "- {names} must never be started again with their old data: there would be two clusters that contradict each other."

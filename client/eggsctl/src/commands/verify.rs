@@ -6,14 +6,15 @@ use std::sync::Arc;
 use clap::{ArgAction, Args};
 use eggs_client::{Finding, Verified};
 use eggs_proto::Time;
-use eggs_trees::{ClusterPath, Disks, Event, Verification, VerifyOptions, glob};
+use eggs_trees::{ClusterPath, Disks, Error, Event, TreePath, Verification, VerifyOptions, glob, times};
+use jiff::tz::TimeZone;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::{count, size, with_path};
+use crate::output::{count, extend, json_time, size, with_path};
 use crate::spans::{disk_message, json_block};
 
 /// The most findings and refusals in the JSON document; all are counted.
@@ -31,12 +32,15 @@ const FINDINGS_MAX: usize = 10_000;
 /// The exit code is 0 if everything could be verified and nothing is wrong, else 1.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  eggsctl verify /data/f\n  eggsctl verify -r / --json\n  eggsctl verify -rv /data\n  eggsctl verify -r /data --report=false"
+    after_help = "Examples:\n  eggsctl verify /data/f\n  eggsctl verify -r / --history --json\n  eggsctl verify -rv /data\n  eggsctl verify -r /data --report=false"
 )]
 pub struct Verify {
     /// Verify directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
+    /// Also verify deleted files and earlier versions
+    #[arg(long)]
+    history: bool,
     /// Report missing and damaged blocks to the registry
     #[arg(long, default_value_t = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set, value_name = "BOOL")]
     report: bool,
@@ -62,28 +66,40 @@ impl Verify {
         let (json, each) = (self.json.json, !self.recursive || context.global.verbose > 0);
         let lists = Arc::new(Mutex::new(JsonLists::default()));
         let filled = lists.clone();
+        let (dates, zone) = (client.clone(), TimeZone::system());
         let trees = context.printing(client, move |out, event| {
-            if matches!(event, Event::Verified { verified, .. } if !verified.findings.is_empty()) {
-                out.fail();
-            }
-            match event {
-                _ if json => filled.lock().add(event, &disks),
-                Event::Verified { path, verified } if !verified.findings.is_empty() => {
-                    let lines = match each {
-                        true => verified.findings.iter().map(|finding| words(finding, &disks)).collect(),
-                        false => vec![file_message(verified)],
-                    };
-                    for line in lines {
-                        out.named_line("", &path.to_bytes(), None, line.as_bytes())?;
-                    }
-                    out.flush()?;
+            let (path, verified, died_at) = match event {
+                Event::Verified { path, verified } => (path, verified, None),
+                Event::VerifiedVersion { path, died_at, verified } => (path, verified, Some(died_at)),
+                Event::NotVerified { path, error } if json => {
+                    filled.lock().add_refusal(path, error);
+                    return Ok(());
                 }
-                _ => {}
+                _ => return Ok(()),
+            };
+            if verified.findings.is_empty() {
+                return Ok(());
             }
-            Ok(())
+            out.fail();
+            if json {
+                filled.lock().add_findings(path, died_at, verified, &disks);
+                return Ok(());
+            }
+            let until =
+                died_at.map(|at| format!(" (in history, until {})", times::local(dates.date_of(at), &zone)));
+            let until = until.unwrap_or_default();
+            let lines = match each {
+                true => verified.findings.iter().map(|finding| words(finding, &disks)).collect(),
+                false => vec![file_message(verified)],
+            };
+            for line in lines {
+                out.named_line("", &path.to_bytes(), None, format!("{until}{line}").as_bytes())?;
+            }
+            out.flush()
         });
         let (progress, shown) = crate::progress::start();
-        let options = VerifyOptions::new().recursive(self.recursive).no_repair(!self.report);
+        let options =
+            VerifyOptions::new().recursive(self.recursive).history(self.history).no_repair(!self.report);
         let sum = context.out.summary(trees.progress(&progress).verify(&paths, &options).await)?;
         drop(shown);
         if json { context.out.json(&lists.lock().document(&sum)) } else { context.out.line(last_line(&sum)) }
@@ -91,25 +107,26 @@ impl Verify {
 }
 
 impl JsonLists {
-    fn add(&mut self, event: Event<'_>, disks: &Disks) {
-        match event {
-            Event::Verified { path, verified } => {
-                for Finding { span, block, kind, message } in
-                    verified.findings.iter().take(FINDINGS_MAX - self.findings.len())
-                {
-                    let mut document = json!({ "span": span, "kind": kind, "message": message });
-                    if let Some((index, service, block)) = *block {
-                        document["block"] = json_block(disks, service.0, block.0);
-                        document["block"]["index"] = index.into();
-                    }
-                    self.findings.push(with_path(&path.to_bytes(), document));
-                }
+    fn add_findings(&mut self, path: &TreePath, died_at: Option<Time>, verified: &Verified, disks: &Disks) {
+        for Finding { span, block, kind, message } in
+            verified.findings.iter().take(FINDINGS_MAX - self.findings.len())
+        {
+            let mut document = json!({ "span": span, "kind": kind, "message": message });
+            if let Some((index, service, block)) = *block {
+                document["block"] = json_block(disks, service.0, block.0);
+                document["block"]["index"] = index.into();
             }
-            Event::NotVerified { path, error } if self.refused.len() < FINDINGS_MAX => {
-                let reason = Failure::from(error.clone()).reason();
-                self.refused.push(with_path(&path.to_bytes(), json!({ "reason": reason })));
+            if let Some(died_at) = died_at {
+                extend(&mut document, json!({ "died_at": json_time(died_at), "died_at_ns": died_at.0 }));
             }
-            _ => {}
+            self.findings.push(with_path(&path.to_bytes(), document));
+        }
+    }
+
+    fn add_refusal(&mut self, path: &TreePath, error: &Error) {
+        if self.refused.len() < FINDINGS_MAX {
+            let reason = Failure::from(error.clone()).reason();
+            self.refused.push(with_path(&path.to_bytes(), json!({ "reason": reason })));
         }
     }
 

@@ -91,7 +91,7 @@ impl<'a> LoanCheck<'a> {
                 }
                 Verdict::Missing => "which has no loan for it; run fsck as an admin to make the loan again",
                 Verdict::LenderGone => {
-                    "which is gone; `eggsctl verify -r /` names the files that cannot be read"
+                    "which is gone; `eggsctl verify -r / --history` names the files that cannot be read"
                 }
                 Verdict::Right | Verdict::Returned | Verdict::Restored => continue,
             };

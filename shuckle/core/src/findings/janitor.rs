@@ -36,7 +36,7 @@ fn tasks(map: &pb::ClusterMapReply) -> impl Iterator<Item = &pb::JanitorTask> {
 
 fn data_lost(map: &pb::ClusterMapReply) -> Option<Finding> {
     let lost = repairs::lost(map)?;
-    let command = "eggsctl verify -r /";
+    let command = "eggsctl verify -r / --history";
     let text = format!("{lost}: `{command}` names the files");
     let advice = "bring back the disks that are down, and restore from a backup the files that stay damaged";
     Some(

@@ -30,7 +30,7 @@ fn links(ctl: &Ctl, path: &str) -> u64 {
 }
 
 /// Writes the file through all its names, as a mount does.
-fn save(up: &Up, path: &str, contents: &[u8]) {
+pub(super) fn save(up: &Up, path: &str, contents: &[u8]) {
     runtime().block_on(async {
         let client = up.client().await;
         let found = client.stat(path).await.unwrap();

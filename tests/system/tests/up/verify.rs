@@ -1,10 +1,12 @@
 //! What people ask about files: are they right, what are their sums, why was a read as it was, how are they stored.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use eggs_tests::{
     Outcome, TOO_LONG, Up, bytes, flip_block, remove_folder, run, scratch, stored_blocks, until,
+    until_hard_links_are_allowed,
 };
 
 /// What it prints holds all of `words`.
@@ -86,6 +88,54 @@ fn verify_finds_what_is_wrong_and_reports_it() {
     wait_for_lost(&up, 2);
     let lost = ctl.run(["verify", "/d/coded"]).code(1);
     prints(&lost, &["too few blocks are right", "in 1 file, data lost in 1 file"]);
+    up.stop();
+}
+
+/// Every way into history, so that whatever `status` counts as lost has a name to purge.
+#[test]
+fn verify_names_what_is_lost_in_history() {
+    let folder = scratch();
+    let up = Up::start_with(&folder.path().join("data"), &["--disks", "6", "--no-janitor"]);
+    let ctl = up.ctl();
+    until_hard_links_are_allowed(&up);
+    ctl.ok("mkdir -p /d/tree/below");
+    for name in ["deleted", "replaced", "tree/below/file", "moved", "linked", "unlinked"] {
+        ctl.run_with(["put", "-", &format!("/d/{name}")], &bytes(100_000, 1)).ok();
+    }
+    ctl.ok("ln /d/linked /link");
+    ctl.ok("ln /d/unlinked /d/tree/link");
+    ctl.ok("mv /d/moved /moved");
+    for disk in ["00", "01", "02"] {
+        assert_eq!(flip(&up, disk), 6);
+    }
+    ctl.run_with(["put", "-", "/d/replaced"], b"small").ok();
+    super::links::save(&up, "/d/linked", b"small");
+    ctl.ok("rm -r /d/deleted /d/tree /d/unlinked /moved");
+    prints(&ctl.ok("verify -r /"), &["3 files", "nothing is wrong"]);
+
+    let lost = |arguments: &str| {
+        let found = ctl.run(format!("verify --history --json {arguments}").split(' ')).code(1).json();
+        let findings = found["findings"].as_array().unwrap();
+        assert!(findings.iter().all(|finding| finding["died_at"].is_string()), "{found}");
+        let paths = findings.iter().map(|finding| finding["path"].as_str().unwrap().to_owned());
+        Vec::from_iter(BTreeSet::from_iter(paths)).join(" ")
+    };
+    let all = lost("-r /");
+    assert_eq!(
+        all,
+        "/d/deleted /d/linked /d/replaced /d/tree/below/file /d/tree/link /d/unlinked /link /moved"
+    );
+    assert_eq!(lost("/d/deleted /d/replaced /link"), "/d/deleted /d/replaced /link");
+    assert_eq!(lost("-r /d/tree"), "/d/tree/below/file /d/tree/link");
+    prints(
+        &ctl.run(["verify", "-r", "/", "--history"]).code(1),
+        &["/moved (in history, until ", "DATA IS LOST"],
+    );
+    let _ = ctl.run(["verify", "--history", "/d/tree"]).refused(&["/d/tree", "is a directory"]);
+    let _ = ctl.run(["verify", "--history", "/d/never"]).refused(&["/d/never", "no such file or directory"]);
+
+    ctl.ok("purge / --yes");
+    prints(&ctl.ok("verify -r / --history"), &["3 files", "nothing is wrong"]);
     up.stop();
 }
 

@@ -233,7 +233,7 @@ fn commands(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static 
         return trial(plan, cloud);
     }
     let mut commands = vec![start(plan, cloud)];
-    commands.push((command("verify -r /"), "read all files, and name those that are damaged"));
+    commands.push((command("verify -r / --history"), "read all files, and name those that are damaged"));
     if let Some(instant) = plan.complete_at.filter(|_| plan.unreadable.files > 0) {
         let back = command(&format!("sync --at {} --delete eggs:/ eggs:/", times::rfc3339(instant)));
         commands.push((
