@@ -2,9 +2,10 @@
 
 mod history;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
-use eggs_client::{ClientError, Entry, Metadata, Verified, View};
+use eggs_client::{Entry, Metadata, Refusal, Verified};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
@@ -25,7 +26,7 @@ options! {
         recursive: bool,
         /// Does not report missing and damaged blocks to the registry, which would have them repaired.
         no_repair: bool,
-        /// Also verifies deleted files and earlier versions. A path may then be the name of something deleted.
+        /// Also verifies deleted files and earlier versions. The last name of a path may then be a deleted one.
         history: bool,
     }
 }
@@ -77,8 +78,13 @@ impl Trees {
     ) -> Operation<'a, Verification> {
         Box::pin(async move {
             let (run, options) = (Run::new(self), options.clone());
-            let verifier =
-                Arc::new(VerifyTree { run, options, budget: Budget::new(), sum: Mutex::default() });
+            let verifier = Arc::new(VerifyTree {
+                run,
+                options,
+                budget: Budget::new(),
+                sum: Mutex::default(),
+                anchors: Mutex::default(),
+            });
             let result = verifier.paths(paths).await;
             verifier.run.finish(result, *verifier.sum.lock())
         })
@@ -90,6 +96,8 @@ struct VerifyTree {
     options: VerifyOptions,
     budget: Budget,
     sum: Mutex<Verification>,
+    /// The files with hard links whose history was met.
+    anchors: Mutex<HashSet<InodeId>>,
 }
 
 struct File {
@@ -105,42 +113,32 @@ impl VerifyTree {
         let view = self.run.client().at(Time::ZERO);
         let mut files = Vec::new();
         let mut trees = Vec::new();
+        let mut accepted = Vec::new();
         for path in paths {
-            match self.find(&view, path).await {
-                Ok(Some(found)) if found.is_directory() => {
-                    trees.push(Node::root(found.inode, path.into(), ()))
-                }
-                Ok(Some(Metadata { inode, size, .. })) => {
+            let found = match stat_behind_links(&view, path).await {
+                Ok(found) if found.is_directory() && !self.options.recursive => Err(is_directory(path)),
+                found => found,
+            };
+            match found {
+                Ok(found) if found.is_directory() => trees.push(Node::root(found.inode, path.into(), ())),
+                Ok(Metadata { inode, size, .. }) => {
                     files.push(File { path: path.into(), inode, size, died_at: None });
                 }
-                Ok(None) => {}
-                Err(error) => self.run.tolerate(error)?,
-            }
-        }
-        self.files(files).await?;
-        pages::visit(self.clone(), &view, trees, &self.run).await
-    }
-
-    /// Looks a path up, and verifies its history if that is wanted. `None`: it is only in history.
-    async fn find(self: &Arc<Self>, view: &View, path: &ClusterPath) -> Result<Option<Metadata>> {
-        let refused = |error| self.refused(&path.into(), error);
-        match stat_behind_links(view, path).await {
-            Ok(found) if found.is_directory() && !self.options.recursive => Err(refused(is_directory(path))),
-            Ok(found) if self.options.history => {
-                self.run.is_refused(self.history(path, Some(&found)).await.map(drop))?;
-                Ok(Some(found))
-            }
-            Ok(found) => Ok(Some(found)),
-            Err(error)
-                if self.options.history && error.client_error().is_some_and(ClientError::is_not_found) =>
-            {
-                match self.history(path, None).await? {
-                    true => Ok(None),
-                    false => Err(refused(error)),
+                Err(error) if self.options.history && error.refusal() == Some(Refusal::NotFound) => {}
+                Err(error) => {
+                    self.run.tolerate(self.refused(&path.into(), error))?;
+                    continue;
                 }
             }
-            Err(error) => Err(refused(error)),
+            accepted.push(path);
         }
+        self.files(files).await?;
+        self.run.is_refused(pages::visit(self.clone(), &view, trees, &self.run).await)?;
+        // History comes last, because files may be deleted meanwhile.
+        for path in accepted.into_iter().filter(|_| self.options.history) {
+            self.run.is_refused(self.history(path).await)?;
+        }
+        Ok(())
     }
 
     /// Counts and reports a path that could not be verified.

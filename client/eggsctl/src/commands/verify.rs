@@ -38,7 +38,7 @@ pub struct Verify {
     /// Verify directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
-    /// Also verify deleted files and earlier versions
+    /// Also verify deleted files and earlier versions. The last name of a path may then be a deleted one
     #[arg(long)]
     history: bool,
     /// Report missing and damaged blocks to the registry

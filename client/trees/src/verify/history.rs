@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use eggs_client::{Death, Entry, ListOptions, Listing, Metadata};
 use eggs_proto::{InodeId, Time};
+use futures_util::future::join_all;
 
 use super::{File, VerifyTree, is_directory};
 use crate::error::unless_missing;
+use crate::path::{behind_links, find_behind_links};
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, ClusterPath, Error, Result, TreePath};
 
@@ -16,44 +18,45 @@ const VERSIONS_AT_ONCE: usize = 256;
 /// A directory, or the anchor of a file with hard links.
 pub(super) struct Node {
     inode: InodeId,
-    /// Of an anchor: the name by which it was found.
+    /// Of an anchor: the first name by which it was found.
     path: TreePath,
     /// Whether it is a directory that exists, so that living entries lead to more history.
     lives: bool,
 }
 
-impl Node {
-    /// Where the history of something that exists is kept, besides in the directory of its name.
-    fn of(found: &Metadata, path: TreePath) -> Option<Node> {
-        let inode = if found.is_directory() { found.inode } else { found.anchor()? };
-        Some(Node { inode, path, lives: found.is_directory() })
-    }
-}
-
 impl VerifyTree {
-    /// Verifies the history of `path`, where `found` is now. Returns whether it has had earlier versions.
-    pub(super) async fn history(
-        self: &Arc<Self>,
-        path: &ClusterPath,
-        found: Option<&Metadata>,
-    ) -> Result<bool> {
-        let mut entered = Entered::new();
-        entered.children.extend(found.and_then(|found| Node::of(found, path.into())));
-        let has_versions = !path.is_root() && self.versions(path, &mut entered).await?;
-        if !self.options.recursive && entered.children.iter().any(|node| !node.inode.is_anchor()) {
-            return Err(self.refused(&path.into(), is_directory(path)));
-        }
-        walk::visit(self.clone(), entered.children, &self.run).await?;
-        Ok(has_versions)
+    /// Verifies the earlier versions of `path`, and the history below it.
+    pub(super) async fn history(self: &Arc<Self>, path: &ClusterPath) -> Result {
+        let roots = self.roots(path).await.map_err(|error| self.refused(&path.into(), error))?;
+        walk::visit(self.clone(), roots, &self.run).await
     }
 
+    /// Verifies the files that have had the name of `path`, and returns the directories and anchors that it has led to.
+    async fn roots(&self, path: &ClusterPath) -> Result<Vec<Node>> {
+        let view = self.run.client().at(Time::ZERO);
+        let real = behind_links(&view, path).await?;
+        let found = find_behind_links(&view, &real).await?;
+        let mut roots = Entered::new();
+        roots.children.extend(found.as_ref().and_then(|found| self.node(found, path.into())));
+        let has_versions = !real.is_root() && self.versions(&real, &mut roots).await?;
+        if found.is_none() && !has_versions {
+            return Err(Error::refused(
+                path,
+                "no such file or directory, and nothing of that name was deleted",
+            ));
+        }
+        if !self.options.recursive && roots.children.iter().any(|node| !node.inode.is_anchor()) {
+            return Err(is_directory(path));
+        }
+        Ok(roots.children)
+    }
+
+    /// Returns whether anything was deleted or replaced under this name.
     async fn versions(&self, path: &ClusterPath, entered: &mut Entered<Node>) -> Result<bool> {
-        let refused = |error| self.refused(&path.into(), Error::of(path, error));
-        let mut listing =
-            self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await.map_err(refused)?;
+        let mut listing = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await.about(path)?;
         let (mut deaths, mut has_versions) = (Vec::new(), false);
-        while let Some(death) = listing.next().await.map_err(refused)? {
-            has_versions = true;
+        while let Some(death) = listing.next().await.about(path)? {
+            has_versions |= death.owned;
             deaths.push((TreePath::from(path), death));
             if deaths.len() == VERSIONS_AT_ONCE {
                 self.deaths(std::mem::take(&mut deaths), entered).await?;
@@ -63,27 +66,60 @@ impl VerifyTree {
         Ok(has_versions)
     }
 
+    /// The directory or anchor that holds more history of `found`. An anchor is returned only for the first of its names.
+    fn node(&self, found: &Metadata, path: TreePath) -> Option<Node> {
+        if found.is_directory() {
+            return Some(Node { inode: found.inode, path, lives: true });
+        }
+        let inode = found.anchor()?;
+        self.anchors.lock().insert(inode).then_some(Node { inode, path, lives: false })
+    }
+
     /// Verifies the files among dead entries, and notes their directories and anchors. An entry that owns nothing was moved elsewhere.
-    async fn deaths(&self, deaths: Vec<(TreePath, Death)>, entered: &mut Entered<Node>) -> Result {
+    async fn deaths(&self, mut deaths: Vec<(TreePath, Death)>, entered: &mut Entered<Node>) -> Result {
+        deaths.retain(|(_, death)| death.owned);
+        for (path, death) in deaths.extract_if(.., |(_, death)| death.target.is_directory()) {
+            entered.children.push(Node { inode: death.target, path, lives: false });
+        }
+        deaths.retain(|(_, death)| death.target.is_file());
+        let stats = deaths.iter().map(|(_, death)| self.run.client().stat_inode(death.target));
+        let stats = join_all(stats).await;
         let mut files = Vec::new();
-        for (path, Death { target, died_at, .. }) in deaths.into_iter().filter(|(_, death)| death.owned) {
-            if target.is_directory() {
-                entered.children.push(Node { inode: target, path, lives: false });
-            } else if target.is_file() {
-                let found = unless_missing(self.run.client().stat_inode(target).await).about(&path)?;
-                let Some(found) = found else { continue };
-                entered.children.extend(Node::of(&found, path.clone()).filter(|_| target.is_link()));
-                files.push(File { path, inode: found.inode, size: found.size, died_at: Some(died_at) });
+        for ((path, death), found) in deaths.into_iter().zip(stats) {
+            let found = unless_missing(found).about(&path);
+            let Some(found) = self.unless_refused(&path, found, entered)? else { continue };
+            if death.target.is_link() {
+                entered.children.extend(self.node(&found, path.clone()));
             }
+            files.push(File { path, inode: found.inode, size: found.size, died_at: Some(death.died_at) });
         }
         entered.broken |= self.files(files).await?;
         Ok(())
     }
 
-    /// The next page of a directory. One that was purged meanwhile has no more.
-    async fn next_page(&self, node: &Node, listing: &mut Listing) -> Result<Option<Vec<Entry>>> {
+    /// A directory that was purged meanwhile, or is refused, has no more pages.
+    async fn next_page(
+        &self,
+        node: &Node,
+        listing: &mut Listing,
+        entered: &mut Entered<Node>,
+    ) -> Result<Option<Vec<Entry>>> {
         let page = unless_missing(listing.next_page().await).about(&node.path);
-        page.map(Option::flatten).map_err(|error| self.refused(&node.path, error))
+        Ok(self.unless_refused(&node.path, page, entered)?.flatten())
+    }
+
+    /// Reports a refusal, after which the walk goes on.
+    fn unless_refused<T>(
+        &self,
+        path: &TreePath,
+        result: Result<Option<T>>,
+        entered: &mut Entered<Node>,
+    ) -> Result<Option<T>> {
+        result.or_else(|error| {
+            entered.broken = true;
+            self.run.tolerate(self.refused(path, error))?;
+            Ok(None)
+        })
     }
 }
 
@@ -94,15 +130,15 @@ impl Visitor for VerifyTree {
         let client = self.run.client();
         if node.lives {
             let mut living = client.list_inode(node.inode, with_attributes());
-            while let Some(page) = self.next_page(node, &mut living).await? {
-                let below = |entry: &Entry| Node::of(entry.metadata.as_ref()?, node.path.join(&entry.name));
+            while let Some(page) = self.next_page(node, &mut living, entered).await? {
+                let below = |entry: &Entry| self.node(entry.metadata.as_ref()?, node.path.join(&entry.name));
                 entered.children.extend(page.iter().filter_map(below));
             }
         }
         let is_anchor = node.inode.is_anchor();
         let path = |death: &Death| if is_anchor { node.path.clone() } else { node.path.join(&death.name) };
         let mut dead = client.list_inode(node.inode, ListOptions { dead: true, ..ListOptions::default() });
-        while let Some(page) = self.next_page(node, &mut dead).await? {
+        while let Some(page) = self.next_page(node, &mut dead, entered).await? {
             // A link in an anchor is on its way to a name.
             let entries = page.iter().filter(|entry| !(is_anchor && entry.target.is_link()));
             let deaths = entries.filter_map(|entry| Death::of(node.inode, entry));

@@ -105,6 +105,7 @@ fn verify_names_what_is_lost_in_history() {
     ctl.ok("ln /d/linked /link");
     ctl.ok("ln /d/unlinked /d/tree/link");
     ctl.ok("mv /d/moved /moved");
+    ctl.ok("ln -s /d/replaced /symlink");
     for disk in ["00", "01", "02"] {
         assert_eq!(flip(&up, disk), 6);
     }
@@ -121,18 +122,18 @@ fn verify_names_what_is_lost_in_history() {
         Vec::from_iter(BTreeSet::from_iter(paths)).join(" ")
     };
     let all = lost("-r /");
-    assert_eq!(
-        all,
-        "/d/deleted /d/linked /d/replaced /d/tree/below/file /d/tree/link /d/unlinked /link /moved"
-    );
+    assert_eq!(all, "/d/deleted /d/replaced /d/tree/below/file /d/tree/link /d/unlinked /link /moved");
     assert_eq!(lost("/d/deleted /d/replaced /link"), "/d/deleted /d/replaced /link");
+    assert_eq!(lost("/symlink"), "/d/replaced");
     assert_eq!(lost("-r /d/tree"), "/d/tree/below/file /d/tree/link");
     prints(
         &ctl.run(["verify", "-r", "/", "--history"]).code(1),
         &["/moved (in history, until ", "DATA IS LOST"],
     );
     let _ = ctl.run(["verify", "--history", "/d/tree"]).refused(&["/d/tree", "is a directory"]);
-    let _ = ctl.run(["verify", "--history", "/d/never"]).refused(&["/d/never", "no such file or directory"]);
+    for path in ["/d/never", "/d/moved"] {
+        let _ = ctl.run(["verify", "--history", path]).refused(&[path, "no such file or directory"]);
+    }
 
     ctl.ok("purge / --yes");
     prints(&ctl.ok("verify -r / --history"), &["3 files", "nothing is wrong"]);
