@@ -97,11 +97,11 @@ impl Soak {
         for (workload, seeds) in SEEDS {
             let mut simulation = Command::new(&program);
             simulation.args(["--workload", workload, "--seeds", seeds]);
-            if run(simulation).is_err() {
-                failed.push(workload);
+            if let Err(error) = run(simulation) {
+                failed.push(format!("{error:#}"));
             }
         }
-        ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
+        ensure!(failed.is_empty(), "{}", failed.join("; "));
         Ok(())
     }
 }
