@@ -30,7 +30,7 @@ impl Note {
 
     /// What the earlier start was given.
     pub fn typed(self, data: &Path) -> Option<String> {
-        self.line(data, 0)
+        self.line(data, 0).filter(|line| !line.is_empty())
     }
 
     fn line(self, data: &Path, number: usize) -> Option<String> {

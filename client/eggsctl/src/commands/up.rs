@@ -152,8 +152,8 @@ impl Up {
         Ok(())
     }
 
-    /// Records that other machines can reach this start, or warns if they could reach only an earlier one. The note must not open the
-    /// port: a start without options listens on loopback.
+    /// Records that other machines can reach this start, or warns if they could reach only an earlier one. A start only warns,
+    /// so that it never opens the port unasked.
     fn note_listen(&self, data: &Path) {
         if !self.listen.ip().is_loopback() {
             let advertise = self.typed_advertise().map(|address| format!(" --advertise {address}"));
