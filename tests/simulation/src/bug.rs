@@ -215,7 +215,7 @@ bugs! {
     /// A directory that a shard alone has removed is not owned by its death.
     RemovedUnowned = "removed-unowned", caught by Tree, seed 1;
     /// A shard alone removes a directory with entries.
-    RemoveFilled = "remove-filled", caught by Tree, seed 2;
+    RemoveFilled = "remove-filled", caught by Tree, seed 1;
     /// The names of a file that a shard alone has moved change an instant apart.
     MoveApart = "move-apart", caught by Tree, seed 1;
     /// The coordinator runs other transactions on a directory that it undeletes.
@@ -287,7 +287,7 @@ bugs! {
     /// A copy that was dropped is not listed to be erased.
     DropForgetsCopy = "drop-forgets-copy", caught by Tiers, seed 1 of Tiers;
     /// What a span had on disks before it spilled is not listed to be erased.
-    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 5 of Tiers;
+    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 2 of Tiers;
     /// The eden file of a span that has joined its file still lists the blocks, as garbage.
     JoinKeepsBlocks = "join-keeps-blocks", caught by Blocks, seed 1 of Wide;
     /// Totals are dated when they are sent, so old ones overwrite newer ones.
@@ -371,7 +371,7 @@ bugs! {
     /// A span is exact once it was refitted, so it does not get its parity back.
     RefitMakesExact = "refit-makes-exact", caught by Fitted, seed 1 of Drives;
     /// A cluster in doubt thins its backups.
-    ThinsInDoubt = "thins-in-doubt", caught by Places, seed 15 of Backups;
+    ThinsInDoubt = "thins-in-doubt", caught by Places, seed 3 of Backups;
 }
 
 impl Bug {
