@@ -1,6 +1,6 @@
 //! Times and moments on the command line: the library's parsers, with warnings about numbers without a unit.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use eggs_client::View;
 use eggs_trees::moment::created_later;
@@ -11,8 +11,10 @@ use eggs_trees::{ClusterPath, Moment};
 use crate::failure::{Failure, Outcome, note_created_later};
 use crate::stderr::warn;
 
-/// The most time that a command spends on a better message about missing paths.
+/// After this time, a command looks for no more missing paths to explain.
 const EXPLAINING_MAX: Duration = Duration::from_secs(1);
+/// The limit for one path. A busy cluster may need seconds, and a message must not depend on that.
+const LOOK_MAX: Duration = Duration::from_secs(10);
 
 /// Prints what a short number means, since few people mean that.
 fn warn_of_number(time: &Typed) {
@@ -102,14 +104,12 @@ fn typed_age(text: &str) -> Result<Duration, String> {
 
 /// Finds the operands that were created after the time of `view`, so that a refusal of them can say so. Some commands accept them.
 pub async fn note_missing(view: &View, paths: &[ClusterPath]) {
-    let noting = async {
-        for path in paths {
-            if let Ok(Some(later)) = created_later(view, path).await {
-                note_created_later(path, &later, view.time());
-            }
+    let started = Instant::now();
+    for path in paths.iter().take_while(|_| started.elapsed() < EXPLAINING_MAX) {
+        if let Ok(Ok(Some(later))) = tokio::time::timeout(LOOK_MAX, created_later(view, path)).await {
+            note_created_later(path, &later, view.time());
         }
-    };
-    let _ = tokio::time::timeout(EXPLAINING_MAX, noting).await;
+    }
 }
 
 /// The warning about a snapshot whose name reads as a time.
