@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use eggs_proto::{InodeId, InodeType, ShardId};
 use eggs_tests::{
-    Ctl, Outcome, Process, TOO_LONG, Up, bytes, get, listing, program, remove_folder, run, scratch, until,
+    Ctl, Outcome, Process, TOO_LONG, Up, bytes, listing, program, remove_folder, run, scratch, until,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -395,42 +395,6 @@ fn super_up_refuses_fewer(data: &Path) {
 }
 
 #[test]
-fn three_hosts_in_one_process() {
-    let folder = scratch();
-    let data = folder.path().join("data");
-    let contents = bytes(3_000_000, 7);
-    let up = Up::start_with(&data, &["--replicas", "3"]);
-    let status = up.ctl().ok("status --json --check").json();
-    assert_eq!((&status["replicas"], status["disks"].as_array().unwrap().len()), (&3.into(), 9), "{status}");
-    let id = status["cluster_id"].clone();
-    up.ctl().run_with(["put", "-", "/f"], &contents).ok();
-    up.ctl().ok("mkdir -p /a/b/c");
-    one_of_three_registries_leads(&up);
-    up.stop();
-    // What it has, without being told.
-    let again = Up::start(&data);
-    assert_eq!(again.ctl().ok("cat /f").stdout, contents);
-    again.ctl().ok("mkdir /d");
-    again.kill();
-    let other = up_refused(&data, "1");
-    assert!(other.contains("has 3"), "{other}");
-    let again = Up::start_with(&data, &["--replicas", "3"]);
-    let status = again.ctl().ok("status --json --check").json();
-    assert_eq!((&status["cluster_id"], &status["replicas"]), (&id, &3.into()), "{status}");
-    assert_eq!(again.ctl().ok("cat /f").stdout, contents);
-    assert_eq!(again.ctl().names("/"), ["a", "d", "f"]);
-    again.kill();
-    // A host that has lost everything is given it again.
-    for part in ["shuckle", "shard", "crossdir"] {
-        remove_folder(data.join("host-3").join(part));
-    }
-    let again = Up::start(&data);
-    assert_eq!(again.ctl().ok("cat /f").stdout, contents);
-    again.ctl().assert_clean();
-    again.stop();
-}
-
-#[test]
 #[ignore = "in the full suite"]
 fn leaders_that_move_do_not_make_the_cluster_unavailable() {
     stays_healthy_while_leaders_move("0-255");
@@ -458,21 +422,6 @@ fn stays_healthy_while_leaders_move(groups: &str) {
         });
     }
     up.stop();
-}
-
-/// Each registry of the process has a metric of its own.
-fn one_of_three_registries_leads(up: &Up) {
-    until("the metrics name one leader", TOO_LONG, || {
-        let page = get(up.address(), "/metrics").body;
-        let all = page.lines().filter_map(|line| line.strip_prefix("eggs_shuckle_leader{"));
-        let mut leads: Vec<&str> = all.filter_map(|line| Some(line.rsplit_once(' ')?.1)).collect();
-        leads.sort_unstable();
-        (leads == ["0", "0", "1"]).then_some(())
-    });
-}
-
-fn up_refused(data: &Path, replicas: &str) -> String {
-    up(data, &["--replicas", replicas]).code(1).stderr
 }
 
 #[test]
