@@ -110,8 +110,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.peers.flush(self.ticks, now, send);
         let answers = self.apply_rest(&dirty, committed)?;
         self.after_turn(dirty)?;
-        self.step_starting()?;
+        // An install may begin a restore. Starting groups then store no page in this turn (CO-14).
         self.step_install()?;
+        self.step_starting()?;
         if let Some(&group) = self.restoring.keys().next() {
             self.step_restore(group).map_err(|error| GroupError { group, error })?;
         }
