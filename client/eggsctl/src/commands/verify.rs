@@ -66,7 +66,8 @@ impl Verify {
         let (json, each) = (self.json.json, !self.recursive || context.global.verbose > 0);
         let lists = Arc::new(Mutex::new(JsonLists::default()));
         let filled = lists.clone();
-        let (dates, zone) = (client.clone(), TimeZone::system());
+        let dates = client.clone();
+        let zone = TimeZone::system();
         let trees = context.printing(client, move |out, event| {
             let (path, verified, died_at) = match event {
                 Event::Verified { path, verified } => (path, verified, None),

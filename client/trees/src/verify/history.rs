@@ -54,7 +54,8 @@ impl VerifyTree {
     /// Returns whether anything was deleted or replaced under this name.
     async fn versions(&self, path: &ClusterPath, entered: &mut Entered<Node>) -> Result<bool> {
         let mut listing = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await.about(path)?;
-        let (mut deaths, mut has_versions) = (Vec::new(), false);
+        let mut deaths = Vec::new();
+        let mut has_versions = false;
         while let Some(death) = listing.next().await.about(path)? {
             has_versions |= death.owned;
             deaths.push((TreePath::from(path), death));
