@@ -1,5 +1,6 @@
 //! Arguments that several commands share.
 
+use std::ffi::OsStr;
 use std::time::Duration;
 
 use clap::Args;
@@ -12,6 +13,7 @@ use eggs_trees::{ClusterPath, Moment, times};
 use crate::context::Context;
 use crate::failure::Outcome;
 pub use crate::global::{SecretArgs, shuckle_address};
+use crate::in_mount::InMount;
 use crate::moment;
 
 /// Prints JSON instead of text.
@@ -65,7 +67,15 @@ pub struct HumanFlag {
 
 /// For clap: a path in the cluster. A relative one is wrong usage, with the fix in the message.
 pub fn path() -> impl TypedValueParser<Value = ClusterPath> {
-    OsStringValueParser::new().try_map(|typed| ClusterPath::typed(&typed))
+    OsStringValueParser::new().try_map(|typed| typed_path(&typed))
+}
+
+/// As [`ClusterPath::typed`]. Its advice to begin with `/` would name another file for a relative path in a mount.
+pub fn typed_path(typed: &OsStr) -> Result<ClusterPath, String> {
+    ClusterPath::typed(typed).map_err(|reason| match InMount::find_relative(typed) {
+        Some(found) => format!("paths in the cluster are absolute; {}", found.advice()),
+        None => reason,
+    })
 }
 
 /// For clap: the lifetime of a lock or key.

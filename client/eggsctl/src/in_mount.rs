@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use eggs_mount::{Mounted, split_source};
 use eggs_trees::ClusterPath;
+use eggs_trees::path::IN_CLUSTER;
 
 /// What a local path stands for.
 #[derive(Debug)]
@@ -23,6 +24,15 @@ impl InMount {
         let mounted =
             Mounted::over(local).ok()?.filter(|mounted| mounted.is_ours() && !mounted.is_guard())?;
         InMount::of(local, &mounted.mountpoint, &mounted.source, &mounted.root)
+    }
+
+    /// As [`InMount::find`], from the working directory. `None` if the path is marked as one in the cluster.
+    pub fn find_relative(typed: &OsStr) -> Option<InMount> {
+        if typed.as_bytes().starts_with(IN_CLUSTER.as_bytes()) {
+            return None;
+        }
+        let local = std::path::absolute(typed).ok()?;
+        InMount::find(local.as_os_str().as_bytes())
     }
 
     /// `root` is `/` except in a bind mount. `None` if the path is the same in the cluster.

@@ -38,7 +38,7 @@ pub struct Cat {
 type Source = Option<ClusterPath>;
 
 fn source(typed: OsString) -> Result<Source, String> {
-    (typed != "-").then(|| ClusterPath::typed(&typed)).transpose()
+    (typed != "-").then(|| crate::args::typed_path(&typed)).transpose()
 }
 
 impl Cat {

@@ -43,7 +43,7 @@ impl Ln {
         }
         let replace = if self.force { Replace::File } else { Replace::Refuse };
         if !self.symbolic {
-            let target = ClusterPath::typed(&self.target)
+            let target = crate::args::typed_path(&self.target)
                 .map_err(|error| Failure::refused(self.target.display(), error))?;
             let name = target.name().ok_or_else(|| Failure::refused(&target, "is a directory"))?;
             let directory = client.directory(target.parent()).await.about(&target)?;

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use eggs_trees::{ClusterPath, CopyOptions, Input};
+use eggs_trees::{CopyOptions, Input};
 
 use crate::context::Context;
 use crate::destination::split;
@@ -38,7 +38,7 @@ pub struct Put {
 impl Put {
     pub async fn run(self, context: &Context) -> Outcome {
         let (sources, destination) = split(&self.paths)?;
-        let destination = ClusterPath::typed(destination)
+        let destination = crate::args::typed_path(destination)
             .map_err(|error| Failure::Usage(format!("destination '{}': {error}", destination.display())))?;
         let inputs = sources.iter().map(|source| match source == "-" {
             true => Input::Stream("standard input".to_owned(), Box::new(tokio::io::stdin())),

@@ -108,7 +108,7 @@ impl DirectoryArg {
         match number.parse() {
             Ok(inode) if number.starts_with("0x") => Ok(DirectoryArg::Inode(Some(inode))),
             _ if text == "inode" => Ok(DirectoryArg::Inode(None)),
-            _ => ClusterPath::typed(typed).map(DirectoryArg::Path),
+            _ => crate::args::typed_path(typed).map(DirectoryArg::Path),
         }
     }
 }

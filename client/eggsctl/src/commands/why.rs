@@ -36,7 +36,7 @@ pub struct Why {
     length: Option<u64>,
     #[command(flatten)]
     json: JsonFlag,
-    /// The file, by its path in the cluster or in a mount of it; with --json a pattern gives an array
+    /// The file, by its path in the cluster or its absolute path in a mount; with --json a pattern gives an array
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
