@@ -1,5 +1,6 @@
 //! `share`: links that show a file or a directory without a login.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -11,7 +12,7 @@ use eggs_trees::{About, ClusterPath, DirectoryPaths, times};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
-use crate::args::{AtArg, JsonFlag};
+use crate::args::{AtArg, JsonFlag, typed_path};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{extend, json_time, table, warn, with_path};
@@ -27,8 +28,9 @@ pub struct Share {
     #[command(subcommand)]
     command: Option<ShareCommand>,
     /// The file or directory
-    #[arg(value_name = "PATH", value_parser = crate::args::path(), required = true)]
-    path: Option<ClusterPath>,
+    #[arg(value_name = "PATH", required = true)]
+    // Parsed after clap, so that `--password mine /a` gets the error of `typed_password`.
+    path: Option<OsString>,
     /// How long the link works, or until when: 12h, 30d, 2027-06-30; at most 366d
     #[arg(long = "for", value_name = "TIME", value_parser = lifetime, default_value = "7d")]
     lasts: Duration,
@@ -88,8 +90,9 @@ fn lifetime(text: &str) -> Result<Duration, String> {
 
 impl Share {
     pub async fn run(self, context: &Context) -> Outcome {
+        let path = self.path.as_deref().map(typed_path).transpose().map_err(Failure::Usage)?;
         let client = context.client().await?;
-        match (&self.command, &self.path) {
+        match (&self.command, &path) {
             (Some(ShareCommand::Ls { json }), _) => list(context, client, *json).await,
             (Some(ShareCommand::Rm { id }), _) => {
                 client.revoke_share_link(id).await.map_err(|error| failure(id, error))

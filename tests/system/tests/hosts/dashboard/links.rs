@@ -55,8 +55,10 @@ fn put(ctl: &Ctl, path: &str, text: &str) {
 }
 
 fn opens_only_with_its_password(maker: &Ctl, open: &Link) {
-    let typed = maker.run(["share", "/lab/team/out", "--password", "mine"]).code(2).stderr;
-    assert!(typed.contains("--password takes no value"), "{typed}");
+    for line in ["share /lab/team/out --password mine", "share --password mine /lab/team/out"] {
+        let typed = maker.run(line.split(' ')).code(2).stderr;
+        assert!(typed.contains("--password takes no value"), "{typed}");
+    }
     let link = Link::new(maker, "/lab/team/out --password");
     let password = link.password.as_deref().unwrap();
     for below in ["", "deep/f", "?zip", "missing"] {
