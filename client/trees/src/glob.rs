@@ -13,22 +13,37 @@ const MATCHES_MAX: usize = 1_000_000;
 /// Expands operands that are read. One that does not exist and has `*`, `?` or `[` in it becomes all matching paths, in
 /// the order of their names. Without a match it stays, and is refused like any other path that does not exist.
 pub async fn expand(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
-    expand_in(view, typed, false).await
+    expand_in(view, typed, Names::Living).await
 }
 
 /// The same, but the last name of a pattern also matches names that have died.
 pub async fn expand_dead(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
-    expand_in(view, typed, true).await
+    expand_in(view, typed, Names::Dead).await
 }
 
-async fn expand_in(view: &View, typed: &[ClusterPath], with_dead: bool) -> Result<Vec<ClusterPath>> {
+/// As [`expand_dead`], without the names whose files were only moved elsewhere.
+pub async fn expand_deleted(view: &View, typed: &[ClusterPath]) -> Result<Vec<ClusterPath>> {
+    expand_in(view, typed, Names::Deleted).await
+}
+
+/// A part of a directory's names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Names {
+    Living,
+    Dead,
+    /// The dead names that still own what they led to.
+    Deleted,
+}
+
+/// The last name of a pattern matches living names, and those of `last`.
+async fn expand_in(view: &View, typed: &[ClusterPath], last: Names) -> Result<Vec<ClusterPath>> {
     let mut paths = Vec::with_capacity(typed.len());
     for path in typed {
         let mut found = match is_pattern(path.as_bytes()) && !exists(view, path).await? {
-            true => matching(view, path, with_dead).await?,
+            true => matching(view, path, last).await?,
             false => Vec::new(),
         };
-        if with_dead {
+        if last != Names::Living {
             // A name that is there may have died before.
             found.sort_by(|a, b| a.as_bytes().cmp(b.as_bytes()));
             found.dedup();
@@ -49,12 +64,21 @@ async fn exists(view: &View, path: &ClusterPath) -> Result<bool> {
     Ok(unless_refused(view.resolve(path).await).about(path)?.is_some())
 }
 
-async fn has_died(view: &View, path: &ClusterPath) -> Result<bool> {
-    let first = async { view.client().list_deaths(path.as_bytes(), view.time()).await?.next().await };
-    Ok(unless_refused(first.await).about(path)?.flatten().is_some())
+async fn has_died(view: &View, path: &ClusterPath, among: Names) -> Result<bool> {
+    let search = async {
+        let mut deaths = view.client().list_deaths(path.as_bytes(), view.time()).await?;
+        while let Some(death) = deaths.next().await? {
+            if death.owned || among != Names::Deleted {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    Ok(unless_refused(search.await).about(path)?.unwrap_or(false))
 }
 
-async fn matching(view: &View, path: &ClusterPath, with_dead: bool) -> Result<Vec<ClusterPath>> {
+async fn matching(view: &View, path: &ClusterPath, last: Names) -> Result<Vec<ClusterPath>> {
+    let with_dead = last != Names::Living;
     let mut found = vec![ClusterPath::root()];
     let names: Vec<&[u8]> = path.components().collect();
     for (at, name) in names.iter().enumerate() {
@@ -66,15 +90,16 @@ async fn matching(view: &View, path: &ClusterPath, with_dead: bool) -> Result<Ve
             std::str::from_utf8(name).map_err(|_| Error::refused(path, "a pattern must be valid UTF-8"))?;
         let pattern = Pattern::typed(text).map_err(|why| Error::refused(path, why))?;
         let mut next = Vec::new();
-        let maps: &[bool] = if with_dead && at + 1 == names.len() { &[false, true] } else { &[false] };
+        let parts: &[Names] =
+            if with_dead && at + 1 == names.len() { &[Names::Living, last] } else { &[Names::Living] };
         for above in &found {
             let literal = above.join(name);
             if exists(view, &literal).await? {
                 next.push(literal);
                 continue;
             }
-            for &dead in maps {
-                if !names_in(view, above, name, &pattern, dead, &mut next).await? {
+            for &among in parts {
+                if !names_in(view, above, name, &pattern, among, &mut next).await? {
                     let why = format!("more than {MATCHES_MAX} paths match; name a directory instead");
                     return Err(Error::refused(path, why));
                 }
@@ -86,7 +111,7 @@ async fn matching(view: &View, path: &ClusterPath, with_dead: bool) -> Result<Ve
             let mut whole = Vec::new();
             for above in found {
                 let full = names[at + 1..].iter().fold(above, |path, name| path.join(name));
-                if exists(view, &full).await? || with_dead && has_died(view, &full).await? {
+                if exists(view, &full).await? || with_dead && has_died(view, &full, last).await? {
                     whole.push(full);
                 }
             }
@@ -103,10 +128,11 @@ async fn names_in(
     directory: &ClusterPath,
     text: &[u8],
     pattern: &Pattern,
-    dead: bool,
+    among: Names,
     found: &mut Vec<ClusterPath>,
 ) -> Result<bool> {
     let prefix = text.split(|letter| b"*?[{\\".contains(letter)).next().unwrap_or_default();
+    let dead = among != Names::Living;
     let options = ListOptions { dead, prefix: prefix.to_vec().into(), ..ListOptions::default() };
     let mut listing = match view.list(directory.as_bytes(), options).await {
         Ok(listing) => listing,
@@ -116,7 +142,8 @@ async fn names_in(
         Err(error) => return Err(Error::of(directory, error)),
     };
     while let Some(page) = listing.next_page().await.about(directory)? {
-        let names = page.into_iter().map(|entry| entry.name);
+        let entries = page.into_iter().filter(|entry| entry.owned || among != Names::Deleted);
+        let names = entries.map(|entry| entry.name);
         let names = names.filter(|name| pattern.matches(name) && (name[0] != b'.' || text[0] == b'.'));
         let mut paths: Vec<ClusterPath> = names.map(|name| directory.join(&name)).collect();
         // One name may have died many times.

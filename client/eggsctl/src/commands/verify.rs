@@ -62,7 +62,11 @@ impl Verify {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
         let disks = Disks::of(client.cluster_map().await?);
-        let paths = glob::expand(&client.at(Time::ZERO), &self.paths).await?;
+        let view = client.at(Time::ZERO);
+        let paths = match self.history {
+            true => glob::expand_deleted(&view, &self.paths).await?,
+            false => glob::expand(&view, &self.paths).await?,
+        };
         let (json, each) = (self.json.json, !self.recursive || context.global.verbose > 0);
         let lists = Arc::new(Mutex::new(JsonLists::default()));
         let filled = lists.clone();

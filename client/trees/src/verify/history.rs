@@ -6,11 +6,11 @@ use eggs_client::{Death, Entry, ListOptions, Listing, Metadata};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::join_all;
 
-use super::{File, VerifyTree, is_directory};
+use super::{File, VerifyTree};
 use crate::error::unless_missing;
 use crate::path::{behind_links, find_behind_links};
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{About, ClusterPath, Error, Result, TreePath};
+use crate::{About, ClusterPath, Error, Hint, Result, TreePath};
 
 /// The most versions of a named path that are in memory.
 const VERSIONS_AT_ONCE: usize = 256;
@@ -38,7 +38,11 @@ impl VerifyTree {
         let found = find_behind_links(&view, &real).await?;
         let mut roots = Entered::new();
         roots.children.extend(found.as_ref().and_then(|found| self.node(found, path.into())));
-        let has_versions = !real.is_root() && self.versions(&real, &mut roots).await?;
+        let mut has_versions = !real.is_root() && self.versions(&real, &mut roots).await?;
+        let named = unless_missing(view.stat(path.as_bytes()).await).about(path)?;
+        if named.is_some_and(|named| named.inode.is_symlink()) {
+            has_versions |= self.versions(path, &mut roots).await?;
+        }
         if found.is_none() && !has_versions {
             return Err(Error::refused(
                 path,
@@ -46,7 +50,9 @@ impl VerifyTree {
             ));
         }
         if !self.options.recursive && roots.children.iter().any(|node| !node.inode.is_anchor()) {
-            return Err(is_directory(path));
+            roots.children.retain(|node| node.inode.is_anchor());
+            let error = Error::refused(path, "is a directory in history").with_hint(Hint::VerifyRecursively);
+            self.run.tolerate(self.refused(&path.into(), error))?;
         }
         Ok(roots.children)
     }

@@ -135,6 +135,19 @@ fn verify_names_what_is_lost_in_history() {
         let _ = ctl.run(["verify", "--history", path]).refused(&[path, "no such file or directory"]);
     }
 
+    // A pattern matches deleted names, but not /d/moved.
+    assert_eq!(lost("/d/[dmr]*"), "/d/deleted /d/replaced");
+    assert_eq!(lost("/?/deleted"), "/d/deleted");
+    let matched = ctl.run(["verify", "--history", "--json", "/d/[dm]*"]).code(1).json();
+    assert_eq!(matched["refused"], serde_json::json!([]));
+
+    // A name keeps its history when it gets another type.
+    ctl.ok("ln -s /d/replaced /d/deleted");
+    assert_eq!(lost("/d/deleted"), "/d/deleted /d/replaced");
+    ctl.ok("ln /link /d/tree");
+    assert_eq!(lost("/d/tree"), "/d/tree");
+    ctl.ok("rm /d/deleted /d/tree");
+
     ctl.ok("purge / --yes");
     prints(&ctl.ok("verify -r / --history"), &["3 files", "nothing is wrong"]);
     up.stop();
