@@ -13,8 +13,8 @@ use crate::stderr::warn;
 
 /// After this time, a command looks for no more missing paths to explain.
 const EXPLAINING_MAX: Duration = Duration::from_secs(1);
-/// The limit for one path. A busy cluster may need seconds, and a message must not depend on that.
-const LOOK_MAX: Duration = Duration::from_secs(10);
+/// One path may take `--timeout` divided by this. A busy cluster may need seconds, and a message must not depend on that.
+const LOOKS_PER_TIMEOUT: u32 = 3;
 
 /// Prints what a short number means, since few people mean that.
 fn warn_of_number(time: &Typed) {
@@ -105,8 +105,9 @@ fn typed_age(text: &str) -> Result<Duration, String> {
 /// Finds the operands that were created after the time of `view`, so that a refusal of them can say so. Some commands accept them.
 pub async fn note_missing(view: &View, paths: &[ClusterPath]) {
     let started = Instant::now();
+    let look_max = view.client().options().timeout / LOOKS_PER_TIMEOUT;
     for path in paths.iter().take_while(|_| started.elapsed() < EXPLAINING_MAX) {
-        if let Ok(Ok(Some(later))) = tokio::time::timeout(LOOK_MAX, created_later(view, path)).await {
+        if let Ok(Ok(Some(later))) = tokio::time::timeout(look_max, created_later(view, path)).await {
             note_created_later(path, &later, view.time());
         }
     }
