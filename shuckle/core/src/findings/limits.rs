@@ -44,7 +44,7 @@ fn without_parity(spans: u64, directories: &pb::CountedPaths) -> Finding {
         _ => (
             format!("the policy span asks for that in {directories}"),
             "if that is not wanted, set another policy there, and run `eggsctl restripe PATH`. \
-             `eggsctl quota set PATH --min-parity 1` keeps writers from choosing it again",
+             `eggsctl quota set PATH --min-parity 1` keeps writers from choosing it again. A deleted directory counts until it is purged",
         ),
     };
     Finding::new(Kind::WithoutParity, Severity::Note, format!("{title} ({spans}): {cause}"), advice)
