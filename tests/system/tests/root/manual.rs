@@ -8,6 +8,11 @@ fn mount() {
 }
 
 #[test]
+fn mount_semantics() {
+    Reader::default().follow("docs/reference/mount-semantics.md");
+}
+
+#[test]
 fn chaos() {
     Reader::default().follow("docs/use/chaos.md");
 }
