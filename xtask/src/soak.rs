@@ -11,7 +11,7 @@ use crate::steps::{Steps, run};
 use crate::test::{LongTests, Profile, Suite, UPGRADES, needs};
 
 /// Seeds of the simulation, besides those of its tests. Loans can lose data, so they get the most.
-const SEEDS: [(&str, &str); 13] = [
+const SEEDS: [(&str, &str); 14] = [
     ("names", "9..25"),
     ("loans", "9..35"),
     ("links", "3..9"),
@@ -25,6 +25,7 @@ const SEEDS: [(&str, &str); 13] = [
     ("offsite", "1..8"),
     ("drives", "1..20"),
     ("versions", "5..25"),
+    ("wide", "5..13"),
 ];
 
 /// Tests of which the full suite runs a smaller version, and the variable that gives them their full size.
