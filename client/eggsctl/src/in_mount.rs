@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use eggs_mount::{Mounted, split_source};
+use eggs_mount_core::names::EGGS_NAME;
 use eggs_trees::ClusterPath;
 use eggs_trees::path::IN_CLUSTER;
 
@@ -15,6 +16,8 @@ pub struct InMount {
     mountpoint: PathBuf,
     /// Those that the mount was given for its cluster.
     addresses: Vec<String>,
+    /// It is in `.eggs`, which the cluster does not have.
+    is_history: bool,
 }
 
 impl InMount {
@@ -31,7 +34,7 @@ impl InMount {
         if typed.as_bytes().starts_with(IN_CLUSTER.as_bytes()) {
             return None;
         }
-        let local = std::path::absolute(typed).ok()?;
+        let local = joined(std::env::current_dir().ok()?, Path::new(typed));
         InMount::find(local.as_os_str().as_bytes())
     }
 
@@ -49,6 +52,7 @@ impl InMount {
             path: ClusterPath::typed(path.as_os_str()).ok()?,
             mountpoint: mountpoint.to_owned(),
             addresses: addresses.split(',').map(str::to_owned).collect(),
+            is_history: below.starts_with(OsStr::from_bytes(EGGS_NAME)),
         })
     }
 
@@ -58,12 +62,24 @@ impl InMount {
     }
 
     pub fn advice(&self) -> String {
+        if self.is_history {
+            return "only mounts have .eggs: name the usual path, and read the past with --at".to_owned();
+        }
         format!(
             "that is in the mount {}, and its path in the cluster is {}",
             self.mountpoint.display(),
             self.path
         )
     }
+}
+
+/// Resolves only the `..` at the beginning. Later ones may follow a symlink, which `working_directory` never has.
+fn joined(mut working_directory: PathBuf, mut relative: &Path) -> PathBuf {
+    while let Ok(rest) = relative.strip_prefix("..") {
+        working_directory.pop();
+        relative = rest;
+    }
+    working_directory.join(relative)
 }
 
 #[cfg(test)]
@@ -87,5 +103,15 @@ mod tests {
             assert!(found.is_of(&["h:1".to_owned()]) && !found.is_of(&["h:2".to_owned()]));
         }
         assert!(of("/mnt/f", "h:1:/mnt", "/").is_none());
+        assert!(of("/mnt/.eggs/at/1h/f", "h:1:/", "/").unwrap().advice().contains("--at"));
+    }
+
+    #[test]
+    fn a_relative_path_may_begin_above_the_working_directory() {
+        for (relative, local) in
+            [("f", "/m/a/f"), ("../f", "/m/f"), ("../../..", "/"), ("l/../f", "/m/a/l/../f")]
+        {
+            assert_eq!(joined("/m/a".into(), Path::new(relative)), Path::new(local));
+        }
     }
 }
