@@ -38,7 +38,8 @@ pub struct Verify {
     /// Verify directories and everything in them
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
-    /// Also verify deleted files and earlier versions. The last name of a path may then be a deleted one
+    /// Also verify deleted files and earlier versions. The last name of a path may then be a deleted one. What `mv` or `publish` took out of
+    /// a directory is verified under its last name, so only / covers all of history
     #[arg(long)]
     history: bool,
     /// Report missing and damaged blocks to the registry
