@@ -5,9 +5,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use eggs_mount::{Mounted, split_source};
-use eggs_mount_core::names::EGGS_NAME;
 use eggs_trees::ClusterPath;
 use eggs_trees::path::IN_CLUSTER;
+
+/// The views of history that a mount adds. Other names in `.eggs` are real.
+const HISTORY: [&str; 3] = [".eggs/at", ".eggs/snapshots", ".eggs/dead"];
 
 /// What a local path stands for.
 #[derive(Debug)]
@@ -16,43 +18,44 @@ pub struct InMount {
     mountpoint: PathBuf,
     /// Those that the mount was given for its cluster.
     addresses: Vec<String>,
-    /// It is in `.eggs`, which the cluster does not have.
     is_history: bool,
 }
 
 impl InMount {
-    /// Reads only the table of mounts, so a mount that hangs does not stop it.
+    /// `None` also if the path is the same in the cluster.
     pub fn find(local: &[u8]) -> Option<InMount> {
-        let local = Path::new(OsStr::from_bytes(local));
+        InMount::at(Path::new(OsStr::from_bytes(local))).filter(|found| found.path.as_bytes() != local)
+    }
+
+    /// Reads only the table of mounts, so a mount that hangs does not stop it.
+    fn at(local: &Path) -> Option<InMount> {
         let mounted =
             Mounted::over(local).ok()?.filter(|mounted| mounted.is_ours() && !mounted.is_guard())?;
         InMount::of(local, &mounted.mountpoint, &mounted.source, &mounted.root)
     }
 
-    /// As [`InMount::find`], from the working directory. `None` if the path is marked as one in the cluster.
+    /// Begins in the working directory. `None` if the path is marked as one in the cluster.
     pub fn find_relative(typed: &OsStr) -> Option<InMount> {
         if typed.as_bytes().starts_with(IN_CLUSTER.as_bytes()) {
             return None;
         }
         let local = joined(std::env::current_dir().ok()?, Path::new(typed));
-        InMount::find(local.as_os_str().as_bytes())
+        InMount::at(&local)
     }
 
-    /// `root` is `/` except in a bind mount. `None` if the path is the same in the cluster.
+    /// `root` is `/` except in a bind mount.
     fn of(local: &Path, mountpoint: &Path, source: &str, root: &Path) -> Option<InMount> {
         let (addresses, top) = split_source(source.as_bytes());
         let below = local.strip_prefix(mountpoint).ok()?;
         let mut path = PathBuf::from(OsStr::from_bytes(top));
-        path.extend(root.strip_prefix("/").ok()?.iter().chain(below));
-        if path == local {
-            return None;
-        }
+        let inner = root.strip_prefix("/").ok()?.join(below);
+        path.extend(&inner);
         let addresses = String::from_utf8_lossy(addresses.unwrap_or_default());
         Some(InMount {
             path: ClusterPath::typed(path.as_os_str()).ok()?,
             mountpoint: mountpoint.to_owned(),
             addresses: addresses.split(',').map(str::to_owned).collect(),
-            is_history: below.starts_with(OsStr::from_bytes(EGGS_NAME)),
+            is_history: HISTORY.iter().any(|view| inner.starts_with(view)),
         })
     }
 
@@ -63,7 +66,7 @@ impl InMount {
 
     pub fn advice(&self) -> String {
         if self.is_history {
-            return "only mounts have .eggs: name the usual path, and read the past with --at".to_owned();
+            return "only mounts have that view of history: name the usual path, and use --at or `eggsctl undelete`".to_owned();
         }
         format!(
             "that is in the mount {}, and its path in the cluster is {}",
@@ -92,6 +95,9 @@ mod tests {
             |local, source, root| InMount::of(Path::new(local), Path::new("/mnt"), source, Path::new(root));
         for (local, source, root, path) in [
             ("/mnt/a/f", "h:1:/", "/", "/a/f"),
+            ("/mnt/f", "h:1:/mnt", "/", "/mnt/f"),
+            ("/mnt/.eggs/a.egg", "h:1:/", "/", "/.eggs/a.egg"),
+            ("/mnt/.eggs/at", "h:1:/", "/bound", "/bound/.eggs/at"),
             ("/mnt", "h:1:/team", "/", "/team"),
             ("/mnt/f", "g:1,h:1:/team", "/bound", "/team/bound/f"),
         ] {
@@ -102,7 +108,6 @@ mod tests {
             );
             assert!(found.is_of(&["h:1".to_owned()]) && !found.is_of(&["h:2".to_owned()]));
         }
-        assert!(of("/mnt/f", "h:1:/mnt", "/").is_none());
         assert!(of("/mnt/.eggs/at/1h/f", "h:1:/", "/").unwrap().advice().contains("--at"));
     }
 
