@@ -1,6 +1,6 @@
 //! `share`: links that show a file or a directory without a login.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -78,6 +78,11 @@ fn address(text: &str) -> Result<String, String> {
     }
 }
 
+fn shared_path(typed: &OsStr) -> Outcome<ClusterPath> {
+    typed_path(typed)
+        .map_err(|why| Failure::Usage(format!("invalid path '{}': {why}", escape(typed.as_encoded_bytes()))))
+}
+
 fn typed_password(_: &str) -> Result<String, &'static str> {
     Err("share takes one path, and --password takes no value: the password is random")
 }
@@ -90,7 +95,7 @@ fn lifetime(text: &str) -> Result<Duration, String> {
 
 impl Share {
     pub async fn run(self, context: &Context) -> Outcome {
-        let path = self.path.as_deref().map(typed_path).transpose().map_err(Failure::Usage)?;
+        let path = self.path.as_deref().map(shared_path).transpose()?;
         let client = context.client().await?;
         match (&self.command, &path) {
             (Some(ShareCommand::Ls { json }), _) => list(context, client, *json).await,
