@@ -13,7 +13,7 @@ use crate::stderr::warn;
 
 /// After this time, a command looks for no more missing paths to explain.
 const EXPLAINING_MAX: Duration = Duration::from_secs(1);
-/// One path may take `--timeout` divided by this. A busy cluster may need seconds, and a message must not depend on that.
+/// One path may take `--timeout` divided by this. A busy cluster may need seconds.
 const LOOKS_PER_TIMEOUT: u32 = 3;
 
 /// Prints what a short number means, since few people mean that.

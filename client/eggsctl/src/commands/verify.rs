@@ -39,7 +39,7 @@ pub struct Verify {
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
     /// Also verify deleted files and earlier versions. The last name of a path may then be a deleted one. What `mv` or `publish` took out of
-    /// a directory is verified under its last name, so only / covers all of history
+    /// a directory is verified where it was moved to, so only / covers all of history
     #[arg(long)]
     history: bool,
     /// Report missing and damaged blocks to the registry
