@@ -145,6 +145,9 @@ impl World {
         if self.cluster.workload == crate::WorkloadKind::Drives && self.kernel.chance(400) {
             return self.change_drives();
         }
+        if self.cluster.workload.seeks_stale_leaders(self.seed) && self.kernel.chance(300) {
+            return self.starve_leader();
+        }
         match self.kernel.rng.random_range(0..1000) {
             0..130 => self.crash_one("crash", |node| matches!(node, Node::Shards(_))),
             130..200 => self.crash_one("crash", |node| matches!(node, Node::Coordinator(_))),

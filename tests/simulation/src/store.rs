@@ -61,6 +61,8 @@ pub(crate) struct Store<M: Machine> {
     heartbeats: Vec<(StoreId, PeerBatch, Now)>,
     /// A turn is due after a tick, whatever there is to do: heartbeats go out with it.
     ticked: bool,
+    /// Until this instant it leaves out most ticks, as a shell does that is short of CPU.
+    pub starved_until: u64,
     /// Its program keeps purged files of the log for reuse, as 0.1.0 did.
     pub recycles_log: bool,
     /// Bits of its log were flipped, or a file of it is lost.
@@ -141,6 +143,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
             addresses: BTreeMap::new(),
             turn_due: false,
             ticked: false,
+            starved_until: 0,
             ticks: Ticks::new(Duration::ZERO),
             timer_at: None,
             heartbeats: Vec::new(),
@@ -276,7 +279,11 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let now = Now { monotonic: me.now(kernel).monotonic.max(at), ..me.now(kernel) };
         self.rest(now)?;
         if let Some(replicas) = &mut self.replicas {
-            replicas.tick().map_err(|error| error.to_string())?;
+            if kernel.now < self.starved_until && kernel.chance(900) {
+                replicas.skip_tick();
+            } else {
+                replicas.tick().map_err(|error| error.to_string())?;
+            }
         }
         (self.ticks, self.timer_at) = (Ticks::new(now.monotonic), None);
         self.observe_logs(kernel);

@@ -102,6 +102,16 @@ impl World {
         self.paused.insert(leader, resumes);
     }
 
+    /// A leader holds its ticks back and hears no other store. It answers clients long after it was replaced.
+    pub(super) fn starve_leader(&mut self) {
+        let Some(leader) = self.random_leader(|node| matches!(node, Node::Shards(_))) else { return };
+        self.report.fault("starved leader");
+        self.kernel.note(format_args!("{leader} holds its ticks and is deaf"));
+        let until = self.kernel.now + self.kernel.rng.random_range(3 * SECOND..8 * SECOND);
+        self.isolate(leader, until, true);
+        with_store!(&mut self.nodes[leader.0], |host| host.store.starved_until = until);
+    }
+
     fn random_leader(&mut self, is: impl Fn(&Node) -> bool) -> Option<NodeId> {
         let leads = |node: &Node| with_store!(node, |host| !host.store.led().is_empty()) == Some(true);
         self.select(|node| is(node) && leads(node)).choose(&mut self.kernel.rng).copied()

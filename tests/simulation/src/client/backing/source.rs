@@ -42,7 +42,9 @@ pub(super) struct Leaders {
 impl Leaders {
     pub fn new(line: Line) -> Leaders {
         let port = &line.calls.port;
-        let favourite = port.chance(STUBBORN).then(|| port.below(60));
+        let is_stubborn =
+            port.cluster.workload.seeks_stale_leaders(line.common.seed) || port.chance(STUBBORN);
+        let favourite = is_stubborn.then(|| port.below(60));
         Leaders { line, favourite, ends: RefCell::default() }
     }
 
