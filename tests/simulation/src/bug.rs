@@ -99,7 +99,7 @@ bugs! {
     /// A directory that was moved still says it belongs to its old parent.
     NoSetOwner = "no-set-owner", caught by Tree, seed 1;
     /// Of an exchange only the one name changes: the other is unlocked as it was.
-    HalfExchange = "half-exchange", caught by Edges, seed 1;
+    HalfExchange = "half-exchange", caught by Edges, seed 2;
     /// Of several directories to be made, the last one is not.
     HalfPath = "half-path", caught by Edges, seed 1;
     /// Now and then a shard loses an entry of the dead map.
@@ -125,9 +125,9 @@ bugs! {
     /// A client forgets after each span which hosts are silent.
     ForgetSilence = "forget-silence", caught by LateBlocks, seed 2;
     /// A reader believes every cell it gets.
-    IgnoreCellCrc = "ignore-cell-crc", caught by Contents, seed 1;
+    IgnoreCellCrc = "ignore-cell-crc", caught by Contents, seed 4;
     /// Copies are swapped in whatever the span has by now.
-    SwapBlindly = "swap-blindly", caught by Blocks, seed 5;
+    SwapBlindly = "swap-blindly", caught by Blocks, seed 34;
     /// Copies are swapped in that nobody has written.
     SwapUnproven = "swap-unproven", caught by Blocks, seed 1;
     /// What copies took the place of is not listed to be erased.
@@ -153,17 +153,17 @@ bugs! {
     /// The collector takes what only a snapshot keeps.
     IgnorePin = "ignore-pin", caught by Kept, seed 1;
     /// The collector takes the names through which the directory of a snapshot was reached.
-    ForgetWay = "forget-way", caught by Kept, seed 3;
+    ForgetWay = "forget-way", caught by Kept, seed 1;
     /// An inode is collected although an older name of it is still there.
     OwnerFirst = "owner-first", caught by Kept, seed 1;
     /// Of the places where a directory was, only today's says how long its past is kept.
-    OnlyTodaysPlace = "only-todays-place", caught by Kept, seed 11;
+    OnlyTodaysPlace = "only-todays-place", caught by Kept, seed 5;
     /// A name that has lost old versions says that it was not there.
     ThinnedIsAbsent = "thinned-is-absent", caught by Edges, seed 3;
     /// An order to collect says that the snapshots were read later than they were.
     LateOrder = "late-order", caught by Kept, seed 1;
     /// The collector looks at a directory long after something in it is due.
-    LateLooks = "late-looks", caught by Looks, seed 1;
+    LateLooks = "late-looks", caught by Looks, seed 4;
     /// A shard alone collects a removed directory that still has dead entries.
     CollectFilled = "collect-filled", caught by Tree, seed 1;
     /// Blocks of what is dead are erased before the metadata has let go of them.
@@ -185,7 +185,7 @@ bugs! {
     /// Services do not look at the role of a user.
     IgnoreRoles = "ignore-roles", caught by Access, seed 1;
     /// A shard whose disk is almost full also refuses what needs no room.
-    FullRefusesAll = "full-refuses-all", caught by FullDisk, seed 4;
+    FullRefusesAll = "full-refuses-all", caught by FullDisk, seed 10;
     /// A shard keeps its counts of spans when disks with blocks get another failure domain.
     CountsStay = "counts-stay", caught by Tree, seed 1;
     /// The leader of a shard that is counting its spans again reports that it has none.
@@ -197,7 +197,7 @@ bugs! {
     /// A writer publishes its file before the shards of its lenders have made the loans.
     LinkBeforeLend = "link-before-lend", caught by Loans, seed 1 of Loans;
     /// The loans of a purged file are returned while other files still borrow from it.
-    ReturnEarly = "return-early", caught by Loans, seed 3 of Loans;
+    ReturnEarly = "return-early", caught by Loans, seed 2 of Loans;
     /// The janitor forgets a loan that it has not returned.
     ReturnLost = "return-lost", caught by Loans, seed 2 of Loans;
     /// A piece begins one byte too early in its source.
@@ -205,7 +205,7 @@ bugs! {
     /// A restripe gives a published file pieces.
     SwapBringsPieces = "swap-brings-pieces", caught by Loans, seed 3 of Loans;
     /// A shard alone removes a directory whose name a transaction has locked.
-    RemoveLockedName = "remove-locked-name", caught by Tree, seed 1;
+    RemoveLockedName = "remove-locked-name", caught by Tree, seed 4;
     /// A shard alone changes directories that a transaction has locked.
     IgnoreDirectoryLock = "ignore-directory-lock", caught by Tree, seed 1;
     /// A directory is said to have entries when all of them are locked, and may be gone already.
@@ -251,9 +251,9 @@ bugs! {
     /// A change of attributes recalls nothing.
     AttributesWithoutRecall = "attributes-without-recall", caught by Readers, seed 6 of Readers;
     /// A reader counts its trust from when the reply to a renewal has come.
-    ReaderTrustsLonger = "reader-trusts-longer", caught by Readers, seed 7 of Readers;
+    ReaderTrustsLonger = "reader-trusts-longer", caught by Readers, seed 3 of Readers;
     /// A reader keeps a reply although a recall has overtaken it.
-    OvertakenReplyKept = "overtaken-reply-kept", caught by Readers, seed 2 of Readers;
+    OvertakenReplyKept = "overtaken-reply-kept", caught by Readers, seed 1 of Readers;
     /// A new leader counts the leases of readers from a lifetime after its election.
     LateInheritance = "late-inheritance", caught by Writers, seed 6 of Readers;
     /// An anchor goes with its last living name.
@@ -273,7 +273,7 @@ bugs! {
     /// Clients lock the version of a file, not its identity.
     GuardsByVersion = "guards-by-version", caught by Leases, seed 1 of Leases;
     /// A holder counts the lifetime from the reply to its renewal.
-    TrustFromReply = "trust-from-reply", caught by Leases, seed 3 of Leases;
+    TrustFromReply = "trust-from-reply", caught by Leases, seed 1 of Leases;
     /// A key that was removed begins again with the number 1.
     KeyNumberRestarts = "key-number-restarts", caught by Leases, seed 1 of Leases;
     /// A key is put whatever number it has.
@@ -321,19 +321,19 @@ bugs! {
     /// The logs are not read again after the instant of a cut was taken.
     NoSecondPass = "no-second-pass", caught by Causes, seed 1 of Backups;
     /// The steps of a transaction do not carry the coordinator's clock.
-    StepWithoutClock = "step-without-clock", caught by Causes, seed 2 of Backups;
+    StepWithoutClock = "step-without-clock", caught by Causes, seed 1 of Backups;
     /// The requests of a writer carry no clock, so its file may be published at an instant before its loans.
-    LendWithoutClock = "lend-without-clock", caught by Causes, seed 3 of Backups;
+    LendWithoutClock = "lend-without-clock", caught by Causes, seed 9 of Backups;
     /// A leader also gives a backup the entries that are not committed yet.
     UncommittedEntries = "uncommitted-entries", caught by Backups, seed 3 of Backups;
     /// Whoever thinks that it leads gives a backup its log without asking the others.
-    StaleLog = "stale-log", caught by Backups, seed 2 of Backups;
+    StaleLog = "stale-log", caught by Backups, seed 14 of Backups;
     /// The horizon of garbage moves when a round begins.
     HorizonBeforeManifest = "horizon-before-manifest", caught by Horizon, seed 1 of Backups;
     /// The blocks that a swap has replaced do not say since when they are garbage.
     SwapWithoutExpiry = "swap-without-expiry", caught by Horizon, seed 1 of Backups;
     /// A drained disk is called empty although its garbage waits for a backup.
-    EmptyTooEarly = "empty-too-early", caught by Horizon, seed 4 of Backups;
+    EmptyTooEarly = "empty-too-early", caught by Horizon, seed 22 of Backups;
     /// A manifest is written before its files.
     ManifestFirst = "manifest-first", caught by Places, seed 1 of Backups;
     /// A janitor that was overtaken removes all files that its own manifest does not name.
