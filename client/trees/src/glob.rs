@@ -39,7 +39,7 @@ enum Names {
 async fn expand_in(view: &View, typed: &[ClusterPath], last: Names) -> Result<Vec<ClusterPath>> {
     let mut paths = Vec::with_capacity(typed.len());
     for path in typed {
-        let mut found = match is_pattern(path.as_bytes()) && !exists(view, path).await? {
+        let mut found = match is_pattern(path.as_bytes()) && !is_among(view, path, last).await? {
             true => matching(view, path, last).await?,
             false => Vec::new(),
         };
@@ -64,6 +64,11 @@ async fn exists(view: &View, path: &ClusterPath) -> Result<bool> {
     Ok(unless_refused(view.resolve(path).await).about(path)?.is_some())
 }
 
+/// Whether the path exists, or is one of `names`.
+async fn is_among(view: &View, path: &ClusterPath, names: Names) -> Result<bool> {
+    Ok(exists(view, path).await? || names != Names::Living && has_died(view, path, names).await?)
+}
+
 async fn has_died(view: &View, path: &ClusterPath, among: Names) -> Result<bool> {
     let search = async {
         let mut deaths = view.client().list_deaths(path.as_bytes(), view.time()).await?;
@@ -78,7 +83,6 @@ async fn has_died(view: &View, path: &ClusterPath, among: Names) -> Result<bool>
 }
 
 async fn matching(view: &View, path: &ClusterPath, last: Names) -> Result<Vec<ClusterPath>> {
-    let with_dead = last != Names::Living;
     let mut found = vec![ClusterPath::root()];
     let names: Vec<&[u8]> = path.components().collect();
     for (at, name) in names.iter().enumerate() {
@@ -90,11 +94,11 @@ async fn matching(view: &View, path: &ClusterPath, last: Names) -> Result<Vec<Cl
             std::str::from_utf8(name).map_err(|_| Error::refused(path, "a pattern must be valid UTF-8"))?;
         let pattern = Pattern::typed(text).map_err(|why| Error::refused(path, why))?;
         let mut next = Vec::new();
-        let parts: &[Names] =
-            if with_dead && at + 1 == names.len() { &[Names::Living, last] } else { &[Names::Living] };
+        let widest = if at + 1 == names.len() { last } else { Names::Living };
+        let parts: &[Names] = if widest == Names::Living { &[widest] } else { &[Names::Living, widest] };
         for above in &found {
             let literal = above.join(name);
-            if exists(view, &literal).await? {
+            if is_among(view, &literal, widest).await? {
                 next.push(literal);
                 continue;
             }
@@ -111,7 +115,7 @@ async fn matching(view: &View, path: &ClusterPath, last: Names) -> Result<Vec<Cl
             let mut whole = Vec::new();
             for above in found {
                 let full = names[at + 1..].iter().fold(above, |path, name| path.join(name));
-                if exists(view, &full).await? || with_dead && has_died(view, &full, last).await? {
+                if is_among(view, &full, last).await? {
                     whole.push(full);
                 }
             }
