@@ -34,15 +34,15 @@ impl VerifyTree {
     /// Verifies the files that have had the name of `path`, and returns the directories and anchors that it has led to.
     async fn roots(&self, path: &ClusterPath) -> Result<Vec<Node>> {
         let view = self.run.client().at(Time::ZERO);
+        let mut roots = Entered::new();
+        let named = unless_missing(view.stat(path.as_bytes()).await).about(path)?;
+        let is_symlink = named.is_some_and(|named| named.inode.is_symlink());
+        // This comes first, because the link may lead nowhere.
+        let mut has_versions = is_symlink && self.versions(path, &mut roots).await?;
         let real = behind_links(&view, path).await?;
         let found = find_behind_links(&view, &real).await?;
-        let mut roots = Entered::new();
         roots.children.extend(found.as_ref().and_then(|found| self.node(found, path.into())));
-        let mut has_versions = !real.is_root() && self.versions(&real, &mut roots).await?;
-        let named = unless_missing(view.stat(path.as_bytes()).await).about(path)?;
-        if named.is_some_and(|named| named.inode.is_symlink()) {
-            has_versions |= self.versions(path, &mut roots).await?;
-        }
+        has_versions |= !real.is_root() && self.versions(&real, &mut roots).await?;
         if found.is_none() && !has_versions {
             return Err(Error::refused(
                 path,

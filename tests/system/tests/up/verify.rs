@@ -147,6 +147,17 @@ fn verify_names_what_is_lost_in_history() {
     ctl.ok("ln /link /d/tree");
     assert_eq!(lost("/d/tree"), "/d/tree");
     ctl.ok("rm /d/deleted /d/tree");
+    ctl.ok("ln -s /gone/file /d/deleted");
+    assert_eq!(lost("/d/deleted"), "/d/deleted");
+    ctl.ok("rm /d/deleted");
+
+    // A deleted name that looks like a pattern means itself.
+    ctl.run_with(["put", "-", "/d/delete[d]"], b"small").ok();
+    ctl.ok("rm /d/delete[d]");
+    for path in ["/d/delete[d]", "/?/delete[d]"] {
+        prints(&ctl.ok(&format!("verify --history {path}")), &["1 file, 5 B", "nothing is wrong"]);
+        prints(&ctl.ok(&format!("ls --dead {path}")), &["delete[d]"]);
+    }
 
     ctl.ok("purge / --yes");
     prints(&ctl.ok("verify -r / --history"), &["3 files", "nothing is wrong"]);
