@@ -1,5 +1,5 @@
 # One image for hosts, gateways, clients and the CSI driver. Build it at the top of the checkout:
-#   docker build -f deploy/container/Dockerfile -t localhost/eggsfs:0.5.0-dev .
+#   docker build -f deploy/container/Dockerfile -t localhost/eggsfs:0.6.0-dev .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .

@@ -3,7 +3,7 @@
 name: eggsfs
 
 x-image: &image
-  image: ${EGGS_IMAGE:-localhost/eggsfs:0.5.0-dev}
+  image: ${EGGS_IMAGE:-localhost/eggsfs:0.6.0-dev}
   restart: unless-stopped
   read_only: true
 

@@ -3,7 +3,7 @@ name: eggsfs-s3
 
 services:
   s3:
-    image: ${EGGS_IMAGE:-localhost/eggsfs:0.5.0-dev}
+    image: ${EGGS_IMAGE:-localhost/eggsfs:0.6.0-dev}
     command: [eggsctl, up, --s3=0.0.0.0:9000, --s3-plain]
     environment:
       EGGS_DATA: /var/lib/eggsfs/data

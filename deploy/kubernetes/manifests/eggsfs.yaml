@@ -192,7 +192,7 @@ spec:
       securityContext: { runAsUser: 0, runAsGroup: 0 }
       containers:
         - name: mount
-          image: "localhost/eggsfs:0.5.0-dev"
+          image: "localhost/eggsfs:0.6.0-dev"
           imagePullPolicy: IfNotPresent
           # A second release would replace the mount of the first, and show its programs other files.
           command:
@@ -255,7 +255,7 @@ spec:
             - { name: host, mountPath: /host, mountPropagation: Bidirectional }
             - { name: run, mountPath: /run/eggsfs }
         - name: cache
-          image: "localhost/eggsfs:0.5.0-dev"
+          image: "localhost/eggsfs:0.6.0-dev"
           imagePullPolicy: IfNotPresent
           command: [eggsctl, cache, serve]
           args:
@@ -336,7 +336,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: supervisor
-          image: "localhost/eggsfs:0.5.0-dev"
+          image: "localhost/eggsfs:0.6.0-dev"
           imagePullPolicy: IfNotPresent
           command:
             - bash
@@ -520,7 +520,7 @@ spec:
       initContainers:
         # Kubernetes lets the group read the secret, and eggs-host refuses such a file.
         - name: secret
-          image: "localhost/eggsfs:0.5.0-dev"
+          image: "localhost/eggsfs:0.6.0-dev"
           imagePullPolicy: IfNotPresent
           # A secret that was made again by mistake must not replace the only copy of the right one. Hosts change the case of a letter.
           command:
@@ -540,7 +540,7 @@ spec:
             - { name: data, mountPath: /var/lib/eggsfs }
       containers:
         - name: host
-          image: "localhost/eggsfs:0.5.0-dev"
+          image: "localhost/eggsfs:0.6.0-dev"
           imagePullPolicy: IfNotPresent
           command: [eggs-host]
           args:
