@@ -55,7 +55,7 @@ gzip --best --no-name "$made"/man/* "$made"/man8/*
 "$target/release/eggsctl" completions fish >"$made/eggsctl.fish"
 deploy/dist/licences.sh | gzip --best --no-name >"$made/libraries.gz"
 
-# For dpkg, 0.5.0~dev comes before 0.5.0, and 0.6.0-dev after it.
+# For dpkg, 0.5.0~dev comes before 0.5.0, and 0.5.0-dev after it.
 version=$("$target/release/eggsctl" --version | cut -d ' ' -f 2 | tr - '~')
 gzip --best --no-name <CHANGELOG.md >"$made/changelog.gz"
 gzip --best --no-name >"$made/changelog.Debian.gz" <<END
