@@ -10,7 +10,7 @@ pub const PROTOCOL_VERSION: u32 = 3;
 pub const FORMAT_VERSION: u32 = 6;
 /// What the replicas of a store can apply, as it tells the registry; stores of 0.1.0 tell nothing, which is 0. Replicas
 /// that apply a command differently are no copies any more: a command is sent only when the cluster has switched to its level
-/// ([`crate::level`]). All such changes of 0.5.0 share level 5.
+/// ([`crate::level`]). 0.5.0 was released with level 5, so the next such change must open level 6.
 pub const LEVEL: u32 = LEVEL_DRIVES;
 /// Blocks of files in writing are replaced.
 pub const LEVEL_MOVES_IN_WRITING: u32 = 1;
