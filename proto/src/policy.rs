@@ -13,10 +13,11 @@ use crate::limits::{
     BLOCK_BYTES_MAX, CELL_BYTES_MAX, CELL_BYTES_MIN, CLASS_CLOUD, CLASS_EMPTY, CLASS_FLASH, CLASS_HDD,
     CLASS_INLINE, DATA_BLOCKS_MAX, INLINE_BYTES_MAX, PARITY_BLOCKS_MAX, SPAN_BYTES_MAX,
 };
+use crate::lineage::Lineage;
 use crate::pb::{
     BlockPolicy, BlockRule, Policies, Retention, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy,
 };
-use crate::retention;
+use crate::{InodeId, retention};
 
 pub const DEFAULT_INLINE_BYTES: u32 = 4 << 10;
 pub const DEFAULT_MIRROR_BYTES: u32 = 64 << 10;
@@ -110,6 +111,34 @@ pub fn set_share(own: &mut Policies, share: Option<bool>) {
     }
 }
 
+/// Gathers the policies that apply in a directory: its own, and those of its ancestors.
+///
+/// Read the directory that [`Inherited::missing`] names, and pass it to [`Inherited::add`], until none is missing.
+#[derive(Debug, Clone)]
+pub struct Inherited {
+    /// The policies gathered so far, without the defaults.
+    pub policies: Policies,
+    lineage: Lineage,
+}
+
+impl Inherited {
+    /// Starts at `directory`, which is the first one to add.
+    pub fn by(directory: InodeId) -> Inherited {
+        Inherited { policies: Policies::default(), lineage: Lineage::of(directory) }
+    }
+
+    /// Returns the directory to add next, or `None` if all policies are gathered.
+    pub fn missing(&self) -> Option<InodeId> {
+        self.lineage.missing()
+    }
+
+    /// Adds the missing directory, given the policies that are set on it and its parent.
+    pub fn add(&mut self, own: &Policies, parent: InodeId) {
+        self.policies = inherit(std::mem::take(&mut self.policies), own);
+        self.lineage.add(parent);
+    }
+}
+
 /// What longer files are cut into is at least this long: a span costs a row of metadata, whatever it holds.
 const LAST_SPAN_BYTES_MIN: u32 = CELL_BYTES_MIN;
 
@@ -187,7 +216,7 @@ fn ascending(what: &str, sizes: impl Iterator<Item = u32>) -> Result<(), String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{InodeId, InodeType, ShardId};
+    use crate::{InodeType, ShardId};
 
     #[test]
     fn the_defaults_are_valid_and_complete() {
@@ -210,11 +239,14 @@ mod tests {
         let cells = |cell_size| Policies { stripe: Some(StripePolicy { cell_size }), ..Policies::default() };
         let [top, below] = [1, 2].map(|n| InodeId::new(InodeType::Directory, ShardId(3), n));
         let gather = |tree: &[(InodeId, Policies, InodeId)]| {
-            let mut inherited = crate::lineage::Lineage::of(below);
+            let mut inherited = Inherited::by(below);
+            let mut lineage = Lineage::of(below);
             for (directory, own, parent) in tree {
                 assert_eq!(inherited.missing(), Some(*directory));
-                inherited.add_with(own, *parent);
+                inherited.add(own, *parent);
+                lineage.add_with(own, *parent);
             }
+            assert_eq!(inherited.policies, lineage.policies);
             assert_eq!(inherited.missing(), None);
             inherited.policies
         };

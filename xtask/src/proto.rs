@@ -51,7 +51,15 @@ mod tests {
             .out_dir(&scratch)
             .compile_fds(descriptors)
             .unwrap();
-        std::fs::read_to_string(scratch.path().join("eggs.v1.rs")).unwrap()
+        derive_eq_and_hash(&std::fs::read_to_string(scratch.path().join("eggs.v1.rs")).unwrap())
+    }
+
+    /// Derives `Eq` and `Hash` for every message and oneof.
+    ///
+    /// prost omits both once a message contains a list of messages, so a new field would break programs that rely on them. Floats and
+    /// maps cannot have these traits, so the protocol must not use such fields.
+    fn derive_eq_and_hash(code: &str) -> String {
+        code.replace("PartialEq, ::prost::", "PartialEq, Eq, Hash, ::prost::")
     }
 
     #[test]

@@ -47,6 +47,8 @@ use eggs_wire::BrowserCertificate;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use crate::args::DashboardArgs;
+/// The name of [`DashboardArgs`] in 0.3.0 and 0.4.0. Both names must mean one type, because `eggs-embedded` has a public field of it.
+pub use crate::args::DashboardArgs as CertificateArgs;
 use crate::clients::Clients;
 use crate::passes::Passes;
 use crate::sessions::Sessions;
