@@ -6,6 +6,8 @@ use eggs_crossdir_model::{Protocol, Scenario, Weakness, search};
 
 /// The most states of one scenario. They take a few gigabytes.
 const STATES_MAX: usize = 20_000_000;
+/// A prime, so that a sample does not follow the pattern in which scenarios are generated.
+const STRIDE: usize = 7;
 
 fn all_is_well(what: &str, scenarios: Vec<Scenario>, without: &[Weakness]) {
     let (begun, scopes, mut states) = (Instant::now(), scenarios.len(), 0);
@@ -21,6 +23,12 @@ fn all_is_well(what: &str, scenarios: Vec<Scenario>, without: &[Weakness]) {
         "{what}, without {without:?}: {scopes} scopes, {states} states, {:.1} s",
         begun.elapsed().as_secs_f64()
     );
+}
+
+/// Returns every [`STRIDE`]th scenario, or all of them with `EGGS_TEST_STRIDE=1`, as in the soak.
+fn sample(scenarios: Vec<Scenario>) -> Vec<Scenario> {
+    let stride = std::env::var("EGGS_TEST_STRIDE").map_or(STRIDE, |text| text.parse().unwrap());
+    scenarios.into_iter().step_by(stride).collect()
 }
 
 /// Scenarios with three transactions, also with removals. They show what two transactions cannot.
@@ -46,26 +54,26 @@ fn chosen(crashes: u8) -> Vec<Scenario> {
 
 #[test]
 fn every_two_transactions_on_four_directories() {
-    all_is_well("pairs", Scenario::every_pair(3, 1), &[]);
+    all_is_well("pairs", sample(Scenario::every_pair(3, 1)), &[]);
 }
 
 #[test]
 fn every_exchange_beside_another_transaction() {
-    all_is_well("exchanges", Scenario::every_exchange(3, 2), &[]);
-    all_is_well("exchanges on 5 directories", Scenario::every_exchange(4, 1), &[]);
+    all_is_well("exchanges", sample(Scenario::every_exchange(3, 2)), &[]);
+    all_is_well("exchanges on 5 directories", sample(Scenario::every_exchange(4, 1)), &[]);
 }
 
 #[test]
 fn every_undelete_and_purge_beside_another_transaction() {
-    all_is_well("undelete and purge", Scenario::every_undelete_and_purge(3, 1), &[]);
+    all_is_well("undelete and purge", sample(Scenario::every_undelete_and_purge(3, 1)), &[]);
 }
 
 #[test]
 fn every_replacement_beside_another_transaction() {
-    all_is_well("replacements", Scenario::every_replacement(3, 0), &[]);
+    all_is_well("replacements", sample(Scenario::every_replacement(3, 0)), &[]);
     all_is_well(
         "replacements on 3 directories, two drivers",
-        two_at_once(Scenario::every_replacement(2, 1)),
+        two_at_once(sample(Scenario::every_replacement(2, 1))),
         &[],
     );
 }
@@ -73,8 +81,8 @@ fn every_replacement_beside_another_transaction() {
 /// The shards remove directories by themselves meanwhile.
 #[test]
 fn every_two_transactions_beside_removals_by_shards() {
-    all_is_well("removals by shards", Scenario::every_removal(3, 0), &[]);
-    all_is_well("removals by shards on 3 directories", Scenario::every_removal(2, 1), &[]);
+    all_is_well("removals by shards", sample(Scenario::every_removal(3, 0)), &[]);
+    all_is_well("removals by shards on 3 directories", sample(Scenario::every_removal(2, 1)), &[]);
 }
 
 /// Scenarios in which directories that transactions hold are removed by shards, and would come back elsewhere.
@@ -128,7 +136,6 @@ fn two_at_once(scenarios: Vec<Scenario>) -> Vec<Scenario> {
     scenarios.into_iter().map(Scenario::lingering).collect()
 }
 
-/// Takes minutes: `cargo test --release -p eggs-crossdir-model -- --ignored --nocapture`.
 #[test]
 #[ignore = "minutes"]
 fn more_crashes_more_directories_three_of_any_kind() {

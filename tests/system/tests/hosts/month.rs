@@ -1,7 +1,7 @@
 //! Saves like those of a month, under a policy that keeps little. In the end the disks are as full as what is kept needs.
 //!
-//! `cargo xtask test --release month --ignored -- --profile long --no-capture` takes ninety minutes and keeps an hour, which
-//! is the least that a cluster keeps. With `EGGS_TEST_SECONDS=300` both are shorter: two thirds of the run are kept.
+//! The test runs for a minute, or for `EGGS_TEST_SECONDS`. A run of 5400 seconds keeps deleted files for an hour, which is the least
+//! that a real cluster keeps them.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,8 +12,9 @@ use eggs_client::{Client, CreateOptions, Replace};
 use eggs_tests::{Up, bytes, files_below, rng, runtime, scratch, sized, stored_blocks, until_upgraded};
 use rand::Rng as _;
 
-/// 200 a day.
-const SAVES: u32 = 6000;
+/// A month has 200 saves a day.
+const SAVES_MAX: u64 = 6000;
+const SAVES_PER_SECOND_MAX: u64 = 10;
 const SAMPLES: u32 = 30;
 const DOCUMENTS: u32 = 200;
 /// The collector looks at a directory again after 1/32 of the time for which it keeps anything. Twice as much is allowed, and this.
@@ -93,10 +94,11 @@ fn room(disk: &Path) -> u64 {
 }
 
 #[test]
-#[ignore = "takes ninety minutes"]
 fn disks_end_as_full_as_what_is_kept_needs() {
-    let run = Duration::from_secs(sized("EGGS_TEST_SECONDS", 5400));
-    let keep = run * 2 / 3;
+    let run = Duration::from_secs(sized("EGGS_TEST_SECONDS", 60));
+    let saves = SAVES_MAX.min(run.as_secs() * SAVES_PER_SECOND_MAX) as u32;
+    // Even in a short run, the first versions must be overdue by the end.
+    let keep = (run * 2 / 3).min(run - LATE * 5 / 3);
     let folder = scratch();
     let up = Up::start_to_collect_after(&folder.path().join("data"), keep.as_secs());
     let (runtime, disks) = (runtime(), disks(&up));
@@ -113,10 +115,10 @@ fn disks_end_as_full_as_what_is_kept_needs() {
     let mut month = Month { client, versions: Vec::new(), living: BTreeMap::new() };
     let began = Instant::now();
     let most = |month: &Month| month.kept(keep + keep / 16 + LATE);
-    for save in 1..=SAVES {
-        std::thread::sleep((run * save / SAVES).saturating_sub(began.elapsed()));
+    for save in 1..=saves {
+        std::thread::sleep((run * save / saves).saturating_sub(began.elapsed()));
         runtime.block_on(month.save(save));
-        if save % (SAVES / SAMPLES) == 0 {
+        if save % (saves / SAMPLES) == 0 {
             let (room, kept) = (disks.iter().map(|disk| room(disk)).sum::<u64>(), month.kept(keep));
             let seconds = began.elapsed().as_secs();
             println!("{seconds:>5} s: {:>5} MiB on the disks, {:>5} MiB are kept", room >> 20, kept >> 20);
