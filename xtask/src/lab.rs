@@ -11,6 +11,7 @@ use clap::Args;
 use crate::old::releases;
 use crate::programs::binary;
 use crate::steps::{cargo, root, run};
+use crate::test::Profile;
 
 /// What the image has.
 const PROGRAMS: [&str; 4] = ["eggs-host", "eggs-s3", "eggsctl", "eggs-csi"];
@@ -65,8 +66,8 @@ impl Lab {
         if let Some(name) = &self.from {
             let release = releases()?.into_iter().find(|release| release.name == *name);
             let release = release.with_context(|| format!("CHANGELOG.md has no release {name}"))?;
-            release.build()?;
-            script.arg("--old-programs").arg(release.folder()?);
+            release.build(Profile::RELEASE)?;
+            script.arg("--old-programs").arg(release.folder(Profile::RELEASE)?);
             script.arg("--old-commit").arg(&release.commit);
         }
         if self.programs.is_none() {

@@ -18,6 +18,7 @@ mod old;
 mod package;
 mod programs;
 mod proto;
+mod semver;
 mod soak;
 mod steps;
 mod test;

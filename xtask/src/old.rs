@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! target/old/0.2.0/release/eggsctl …    the programs; nothing else stays
+//! target/old/0.2.0/debug/eggsctl …      the same for the tests of a development build
 //! target/old/0.2.0.build/source/        its sources, while they are built
 //! target/old/0.2.0.build/target/
 //! ```
 //!
 //! An earlier version has a target directory of its own. Cargo does not tell the crates of two checkouts of one workspace
 //! apart: in a common directory it takes what today's sources gave for what the old ones would give, without a word. What
-//! comes from outside the workspace is told apart by version, features and settings, so what today's release build has of
+//! comes from outside the workspace is told apart by version, features and settings, so what today's build has of
 //! that is copied, and the earlier version is built with today's profiles.
 
 use std::path::{Path, PathBuf};
@@ -18,7 +19,8 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 
 use crate::programs::binary;
-use crate::steps::{cargo, git, root, run};
+use crate::steps::{cargo_without_lints, git, root, run};
+use crate::test::Profile;
 
 /// Members of the workspace whose programs are tools for developers.
 const TOOLS: [&str; 4] = ["xtask", "eggs-bench", "eggs-simulation", "eggs-tests"];
@@ -43,8 +45,8 @@ impl Old {
                     .unwrap_or(Release { name, commit })
             }
         };
-        release.build()?;
-        println!("{}", release.folder()?.display());
+        release.build(Profile::RELEASE)?;
+        println!("{}", release.folder(Profile::RELEASE)?.display());
         Ok(())
     }
 }
@@ -71,21 +73,18 @@ pub fn releases() -> Result<Vec<Release>> {
 }
 
 impl Release {
-    /// Where its programs are, once they are built.
-    pub fn folder(&self) -> Result<PathBuf> {
-        Ok(binary("old", &self.name)?.join("release"))
-    }
-
-    pub fn is_built(&self) -> bool {
-        self.folder().is_ok_and(|folder| folder.exists())
+    /// Returns the folder that has its programs, once they are built.
+    pub fn folder(&self, profile: Profile) -> Result<PathBuf> {
+        Ok(binary("old", &self.name)?.join(profile.folder()))
     }
 
     /// Builds its programs, unless they are there.
-    pub fn build(&self) -> Result<()> {
-        if self.is_built() {
+    pub fn build(&self, profile: Profile) -> Result<()> {
+        let place = self.folder(profile)?;
+        if place.exists() {
             return Ok(());
         }
-        build(&resolve(&self.commit)?, &binary("old", &format!("{}.build", self.name))?, &self.folder()?)
+        build(&resolve(&self.commit)?, profile, &binary("old", &format!("{}.build", self.name))?, &place)
     }
 }
 
@@ -101,7 +100,7 @@ fn resolve(commit: &str) -> Result<String> {
     })
 }
 
-fn build(commit: &str, folder: &Path, place: &Path) -> Result<()> {
+fn build(commit: &str, profile: Profile, folder: &Path, place: &Path) -> Result<()> {
     let (source, target) = (folder.join("source"), folder.join("target"));
     std::fs::create_dir_all(folder)?;
     // One that was interrupted goes on with the dependencies that it has compiled.
@@ -112,21 +111,23 @@ fn build(commit: &str, folder: &Path, place: &Path) -> Result<()> {
     run(unpack)?;
     copy_profiles(&source.join("Cargo.toml"))?;
     let at_source = |arguments: &[&str]| {
-        let mut cargo = cargo(arguments);
-        cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target);
+        let mut cargo = cargo_without_lints(arguments);
+        cargo.args(profile.option()).current_dir(&source);
+        cargo.env("CARGO_TARGET_DIR", &target).env("CARGO_INCREMENTAL", "0");
         cargo
     };
-    if !target.exists() {
-        copy_dependencies(&binary("release", "")?, &target.join("release"))?;
-        run(at_source(&["clean", "--quiet", "--release", "--workspace"]))?;
+    let built = target.join(profile.folder());
+    if !built.exists() {
+        copy_dependencies(&binary(profile.folder(), "")?, &built)?;
+        run(at_source(&["clean", "--quiet", "--workspace"]))?;
     }
     let tools = TOOLS.iter().flat_map(|tool| ["--exclude", tool]);
-    let arguments = ["build", "--release", "--locked", "--bins", "--workspace"].into_iter().chain(tools);
+    let arguments = ["build", "--locked", "--bins", "--workspace"].into_iter().chain(tools);
     run(at_source(&arguments.collect::<Vec<_>>()))?;
 
-    let ready = folder.join("release");
+    let ready = folder.join("ready");
     std::fs::create_dir_all(&ready)?;
-    for program in programs(&target.join("release"))? {
+    for program in programs(&built)? {
         let name = program.file_name().context("a program has a name")?;
         std::fs::rename(&program, ready.join(name))?;
     }

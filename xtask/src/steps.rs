@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+const COMPILER_WRAPPER: &str = "RUSTC_WORKSPACE_WRAPPER";
+
 /// The top of the checkout. `cargo run` says where it is: a target folder used by several checkouts may hold a
 /// program another one built.
 pub fn root() -> PathBuf {
@@ -22,6 +24,18 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command.args(arguments).current_dir(root()).stdin(Stdio::null());
     forget_own_package(&mut command);
     command
+}
+
+/// Like [`cargo`], but the build does not run clippy, even in CI.
+pub fn cargo_without_lints(arguments: &[&str]) -> Command {
+    let mut command = cargo(arguments);
+    command.env_remove(COMPILER_WRAPPER);
+    command
+}
+
+/// Whether builds run clippy on our crates while they compile them. `.ci/run` sets this up, and so saves a separate pass of clippy.
+pub fn builds_have_lints() -> bool {
+    std::env::var_os(COMPILER_WRAPPER).is_some_and(|wrapper| Path::new(&wrapper).ends_with("clippy-driver"))
 }
 
 /// Removes the variables that cargo sets for the program it runs, which is this one. `ring` is built again when they change, and so is

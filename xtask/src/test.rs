@@ -1,12 +1,14 @@
-//! `cargo xtask test`: builds the programs, runs all tests that this machine can run, and says what it left out.
+//! `cargo xtask test`: builds the programs, runs the regular tests and one slice of the long ones, and says what it left out.
 //!
-//! `.config/nextest.toml` says which tests run beside each other, and `.config/soak.txt` which are left to `cargo xtask soak`.
+//! `.config/nextest.toml` says which tests run beside each other, and `.config/long-tests.txt` lists those that take turns.
 
-mod listing;
+mod coverage;
+pub mod listing;
 mod long;
 pub mod needs;
 pub mod quick;
 mod report;
+mod slice;
 mod suite;
 
 use anyhow::Result;
@@ -15,6 +17,7 @@ use clap::Args;
 use crate::old::{self, Release};
 use crate::steps::{Steps, cargo_has, run};
 pub use long::LongTests;
+use slice::Slice;
 pub use suite::{Profile, Suite};
 
 /// The tests that need the programs of a release. Each has that release in its name.
@@ -25,15 +28,18 @@ pub struct Test {
     #[command(flatten)]
     profile: Profile,
     /// Leave out what `cargo test` runs
-    #[arg(long)]
+    #[arg(long, group = "selection")]
     without_quick: bool,
-    /// Only the rolling upgrade from the last release, whose programs are built once
-    #[arg(long, conflicts_with = "without_quick")]
+    /// Only this slice of the long tests
+    #[arg(long, value_name = "NUMBER", group = "selection")]
+    slice: Option<Slice>,
+    /// Only the last slice: the rolling upgrade from the last release, whose programs are built once
+    #[arg(long, group = "selection")]
     upgrade: bool,
     /// Only the tests with this in their names. They fail if this machine lacks what they need
-    #[arg(conflicts_with_all = ["without_quick", "upgrade"])]
+    #[arg(group = "selection")]
     name: Option<String>,
-    /// Also the tests that only run by hand
+    /// Also the ignored tests, which otherwise run only in the soak
     #[arg(long, requires = "name")]
     ignored: bool,
     /// Options for cargo-nextest, such as --no-capture
@@ -48,64 +54,70 @@ impl Test {
 
     pub fn run(&self) -> Result<()> {
         if let Some(name) = &self.name {
-            let mut suite = Suite::prepare(self.profile, &[])?;
-            if self.ignored {
-                suite.include_ignored();
-            }
-            return suite.run_with(&format!("test({name})"), |nextest| nextest.args(&self.options));
+            return self.run_named(name);
         }
-        if self.upgrade {
-            let release = last_release()?;
-            release.build()?;
-            return upgrade(self.profile, &release);
+        if let Some(slice) = self.slice.or(self.upgrade.then_some(Slice::UPGRADE)) {
+            let suite = Suite::prepare(self.profile, &[needs::OF_SUITE])?;
+            let outcome = run_slice(&suite, &LongTests::read()?, slice);
+            return outcome.and(suite.report_missing());
         }
         if self.without_quick || needs::are_required() || cargo_has("nextest") {
-            return self.everything();
+            return self.run_full_suite();
         }
         let outcome = run(self.profile.cargo(&["test", "--no-fail-fast"]));
         eprintln!("LEFT OUT: all but the quick tests, because {}", suite::NO_NEXTEST);
         outcome
     }
 
-    fn everything(&self) -> Result<()> {
+    fn run_named(&self, name: &str) -> Result<()> {
+        let suite = Suite::prepare(self.profile, &[])?;
+        let excluded = if self.ignored { "none()" } else { suite.ignored() };
+        suite.run_with(
+            &format!("test({name}) - {excluded}"),
+            |nextest| nextest.args(&self.options),
+            |_| Ok(()),
+        )
+    }
+
+    fn run_full_suite(&self) -> Result<()> {
         let long = LongTests::read()?;
+        let slice = Slice::of_head()?;
+        let choice =
+            format!("this commit takes {slice} of the long tests; to replay it: {}", slice.command());
+        eprintln!("{choice}");
         let suite = Suite::prepare(self.profile, &[needs::OF_SUITE])?;
+        let regular = format!("(all() - {UPGRADES} - {} - {})", suite.ignored(), long.filter());
+        let mut filter = regular.clone();
         // nextest runs no doc tests.
         let mut doc_tests = self.profile.cargo(&["test", "--doc", "--workspace", "--quiet"]);
-        let mut filter = format!("all() - {UPGRADES} - {}", long.filter());
         if self.without_quick {
             for package in quick::packages()? {
                 doc_tests.args(["--exclude", &package]);
             }
-            filter = format!("{filter} - {}", suite.quick());
+            filter = format!("{regular} - {}", suite.quick());
         }
+
         let mut steps = Steps::default();
-        steps.step("list of long tests", || long.check(&suite));
+        steps.step("every module runs", || coverage::check(&suite, &long, &regular));
         steps.step("doc tests", || run(doc_tests));
-        steps.step("tests", || suite.run(&filter));
-        let outcome = suite.finish(steps);
-        eprintln!(
-            "not run: the upgrade (`cargo xtask test --upgrade`); the long runs and the {} tests of {} (`cargo xtask soak`)",
-            long.count(),
-            long::LIST
-        );
-        outcome
+        steps.step("regular tests", || suite.run(&filter));
+        steps.step("slice", || run_slice(&suite, &long, slice));
+        let outcome = steps.finish();
+        eprintln!("{choice}");
+        outcome.and(suite.report_missing())
     }
 }
 
-fn last_release() -> Result<Release> {
-    Ok(old::releases()?.remove(0))
+fn run_slice(suite: &Suite, long: &LongTests, slice: Slice) -> Result<()> {
+    if let Some(filter) = slice.filter(long) {
+        return suite.run(&filter);
+    }
+    let last_release = old::releases()?.remove(0);
+    last_release.build(suite.profile())?;
+    suite.run(&upgrades_from(&last_release))
 }
 
-/// The filter for the tests that need the programs of this release.
+/// Returns the filter for the tests that need the programs of this release.
 fn upgrades_from(release: &Release) -> String {
     format!("({UPGRADES} & test({}))", release.name.replace('.', "_"))
-}
-
-/// Runs the upgrades from a release whose programs are built.
-fn upgrade(profile: Profile, release: &Release) -> Result<()> {
-    let suite = Suite::prepare(profile, &[needs::OF_SUITE])?;
-    let mut steps = Steps::default();
-    steps.step("tests", || suite.run(&upgrades_from(release)));
-    suite.finish(steps)
 }

@@ -18,14 +18,17 @@ pub fn binary(name: &str) -> PathBuf {
     path
 }
 
-/// The folder with the programs of a release, where `cargo xtask old` puts them.
+/// Returns the folder with the programs of a release: those that xtask has built in this test's profile, or else their release build.
 ///
 /// A test that calls this is in `upgrade`, or its name ends like `_with_0_2_0`. xtask finds it by that.
 ///
 /// # Panics
 /// When they are not built.
 pub fn old_programs(release: &str) -> PathBuf {
-    let folder = profile_folder().with_file_name("old").join(release).join("release");
+    let today = profile_folder();
+    let builds = today.with_file_name("old").join(release);
+    let same_profile = builds.join(today.file_name().expect("a profile has a name"));
+    let folder = if same_profile.is_dir() { same_profile } else { builds.join("release") };
     assert!(folder.is_dir(), "{} is missing: `cargo xtask old {release}` builds it", folder.display());
     folder
 }

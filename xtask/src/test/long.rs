@@ -1,64 +1,61 @@
-//! The long tests that only `cargo xtask soak` runs. Their list is read at every run, so a change of it needs no build.
+//! The long tests, which take turns in CI. Their list is read at every run, so changing it needs no build.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::Suite;
-use super::listing::{self, Listed};
+use super::listing::{self, TestId};
 use crate::steps::root;
 
-pub const LIST: &str = ".config/soak.txt";
+pub const LIST: &str = ".config/long-tests.txt";
 
-/// The tests of [`LIST`].
+/// The tests of [`LIST`], each with its usual duration in seconds.
 #[derive(Debug)]
-pub struct LongTests(Vec<Entry>);
-
-#[derive(Debug)]
-struct Entry {
-    /// What nextest calls a binary id.
-    program: String,
-    name: String,
-}
+pub struct LongTests(BTreeMap<TestId, u32>);
 
 impl LongTests {
     pub fn read() -> Result<LongTests> {
         let text = std::fs::read_to_string(root().join(LIST)).context(LIST)?;
-        LongTests::parse(&text)
+        LongTests::parse(&text).context(LIST)
     }
 
-    fn parse(text: &str) -> Result<LongTests> {
-        let mut entries = Vec::new();
+    pub(super) fn parse(text: &str) -> Result<LongTests> {
+        let mut tests = BTreeMap::new();
         for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let words = Vec::from_iter(line.split_whitespace());
-            let [program, name] = words[..] else { bail!("{LIST}: expected a program and a name: {line}") };
-            entries.push(Entry { program: program.to_owned(), name: name.to_owned() });
+            let [seconds, program, name] = words[..] else {
+                bail!("expected seconds, a program and a name: {line}");
+            };
+            let seconds = seconds.parse().with_context(|| format!("expected whole seconds: {line}"))?;
+            let test = TestId { program: program.to_owned(), name: name.to_owned() };
+            ensure!(tests.insert(test, seconds).is_none(), "a test is listed twice: {line}");
         }
-        Ok(LongTests(entries))
+        Ok(LongTests(tests))
     }
 
-    pub fn count(&self) -> usize {
-        self.0.len()
+    pub fn tests(&self) -> impl Iterator<Item = &TestId> {
+        self.0.keys()
     }
 
-    /// The filter of nextest for exactly these tests.
+    /// Returns a nextest filter that selects all long tests.
     pub fn filter(&self) -> String {
-        listing::exactly(self.0.iter().map(|test| (&test.program, &test.name)))
+        listing::exactly(self.tests())
     }
 
-    /// Fails if an entry names no test. After a rename, the test would be back in the full suite unnoticed.
-    pub fn check(&self, suite: &Suite) -> Result<()> {
-        let unknown = self.unknown(&suite.list(&self.filter())?);
-        ensure!(
-            unknown.is_empty(),
-            "{LIST} names tests that are ignored or do not exist: {}",
-            unknown.join(", ")
-        );
-        Ok(())
-    }
-
-    fn unknown(&self, tests: &[Listed]) -> Vec<&str> {
-        let runs =
-            |entry: &Entry| tests.iter().any(|test| test.program == entry.program && test.name == entry.name);
-        self.0.iter().filter(|entry| !runs(entry)).map(|entry| entry.name.as_str()).collect()
+    /// Splits the tests into `count` groups of about equal duration.
+    ///
+    /// The longest tests are placed first, each into the group that is shortest so far.
+    pub fn split(&self, count: usize) -> Vec<BTreeSet<&TestId>> {
+        let mut longest_first = Vec::from_iter(&self.0);
+        longest_first.sort_by_key(|&(_, seconds)| Reverse(seconds));
+        let mut groups = vec![(0_u64, BTreeSet::new()); count];
+        for (test, &seconds) in longest_first {
+            let (total, tests) = groups.iter_mut().min_by_key(|(total, _)| *total).expect("there is a group");
+            *total += u64::from(seconds);
+            tests.insert(test);
+        }
+        groups.into_iter().map(|(_, tests)| tests).collect()
     }
 }
 
@@ -67,23 +64,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_filter_has_each_entry() {
-        let long = LongTests::parse("# a reason\n\na::b c::d\n e  f\n").unwrap();
-        assert_eq!(long.filter(), "(none() | (binary_id(=a::b) & test(=c::d)) | (binary_id(=e) & test(=f)))");
-        assert_eq!(LongTests::parse("").unwrap().filter(), "(none())");
-        assert!(LongTests::parse("only_a_name").is_err());
+    fn malformed_and_repeated_lines_are_rejected() {
+        assert_eq!(LongTests::parse("# a comment\n\n 5 a::b  c::d\n").unwrap().tests().count(), 1);
+        for text in ["a b", "1.5 a b", "1 a b c", "1 a b\n2 a b"] {
+            assert!(LongTests::parse(text).is_err(), "{text}");
+        }
     }
 
     #[test]
-    fn an_entry_without_a_test_is_found() {
-        let listing = r#"{"rust-suites": {
-            "a": {"package-name": "a", "testcases": {
-                "runs": {"ignored": false, "filter-match": {"status": "matches"}},
-                "ignored": {"ignored": true, "filter-match": {"status": "mismatch"}}
-            }},
-            "b": {"package-name": "b"}
-        }}"#;
-        let long = LongTests::parse("a runs\na ignored\na renamed\nb moved\nc gone").unwrap();
-        assert_eq!(long.unknown(&listing::parse(listing).unwrap()), ["ignored", "renamed", "moved", "gone"]);
+    fn every_test_is_in_one_group_and_the_groups_take_equally_long() {
+        let text = String::from_iter((1..=200).map(|seconds| format!("{seconds} program test{seconds}\n")));
+        let long = LongTests::parse(&text).unwrap();
+        let groups = long.split(14);
+        let mut placed = Vec::from_iter(groups.iter().flatten().copied());
+        placed.sort();
+        assert_eq!(placed, Vec::from_iter(long.tests()));
+        for group in groups {
+            let seconds: u32 = group.into_iter().map(|test| long.0[test]).sum();
+            assert!(seconds.abs_diff(20_100 / 14) < 20, "{seconds}");
+        }
     }
 }

@@ -223,7 +223,7 @@ pub const OF_SUITE: &[Need] = &[
     },
 ];
 
-/// What only tests of `.config/soak.txt` need. `.ci/tools --soak` installs it.
+/// The needs of ignored tests, which only the soak runs. `.ci/tools --soak` installs these tools.
 pub const OF_SOAK: &[Need] =
     &[Need { what: "s3s-e2e", probe: "command -v s3s-e2e", tests: &["^foreign::s3::suites::s3s_e2e"] }];
 

@@ -1,48 +1,91 @@
-//! The last lines of a run of the tests.
+//! Reads the results of tests from nextest's events, and lists the slowest tests.
 
 use std::fmt::Write as _;
 
-use anyhow::{Context, Result};
+use serde::Deserialize;
 
-/// At least this many of the slowest tests are listed …
+use super::listing::{ListedTest, TestId};
+
+/// The minimum length of the list of the slowest tests.
 const LISTED: usize = 15;
-/// … and every test that took longer than this.
+/// Every test that took longer than this is listed.
 const SLOW_SECONDS: f64 = 60.0;
 
-/// The slowest tests of a JUnit report.
-pub fn slowest(junit: &str) -> Result<String> {
-    let report = roxmltree::Document::parse(junit).context("the JUnit report")?;
-    let mut tests = Vec::new();
-    for test in report.descendants().filter(|node| node.has_tag_name("testcase")) {
-        let [program, name, time] =
-            ["classname", "name", "time"].map(|name| test.attribute(name).unwrap_or_default());
-        tests.push((time.parse::<f64>().with_context(|| format!("the time of {name}"))?, program, name));
+#[derive(Debug, Clone, PartialEq)]
+pub struct TestResult {
+    pub test: TestId,
+    pub has_passed: bool,
+    pub seconds: f64,
+}
+
+/// One line of nextest's message format `libtest-json-plus`.
+#[derive(Debug, Deserialize)]
+pub struct Event {
+    event: String,
+    /// Events about a whole test program have no name.
+    name: Option<String>,
+    exec_time: Option<f64>,
+}
+
+impl Event {
+    /// Returns the result, if this event is the end of one of `tests`.
+    pub fn result(&self, tests: &[ListedTest]) -> Option<TestResult> {
+        let has_passed = match self.event.as_str() {
+            "ok" => true,
+            "failed" => false,
+            _ => return None,
+        };
+        let test = tests.iter().find(|test| Some(&test.event_name) == self.name.as_ref())?;
+        Some(TestResult { test: test.id.clone(), has_passed, seconds: self.exec_time.unwrap_or_default() })
     }
-    tests.sort_by(|a, b| b.0.total_cmp(&a.0));
-    let slow = tests.iter().filter(|test| test.0 > SLOW_SECONDS).count();
-    let mut text = format!("\nthe slowest of {} tests; {slow} took over {SLOW_SECONDS} s:\n", tests.len());
-    for (seconds, program, name) in tests.iter().take(LISTED.max(slow)) {
-        let mark = if *seconds > SLOW_SECONDS { "SLOW" } else { "" };
-        writeln!(text, "{mark:<4} {seconds:>6.1} s  {program} {name}")?;
+}
+
+/// Lists the slowest tests in the format of `.config/long-tests.txt`.
+pub fn slowest(mut results: Vec<TestResult>) -> String {
+    results.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
+    let slow = results.iter().filter(|result| result.seconds > SLOW_SECONDS).count();
+    let count = results.len();
+    let mut text = format!("\nseconds of the slowest of {count} tests; {slow} took over {SLOW_SECONDS}:\n");
+    for TestResult { test, seconds, .. } in results.iter().take(LISTED.max(slow)) {
+        let _ = writeln!(text, "{seconds:>4.0} {test}");
     }
-    Ok(text)
+    text
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn junit(seconds: impl Iterator<Item = u32>) -> String {
-        let tests = seconds.map(|n| format!(r#"<testcase name="t{n}" classname="crate" time="{n}.0"/>"#));
-        format!("<testsuites><testsuite>{}</testsuite></testsuites>", tests.collect::<String>())
+    fn id(name: &str) -> TestId {
+        TestId { program: "crate".to_owned(), name: name.to_owned() }
     }
 
     #[test]
-    fn every_slow_test_is_named() {
-        let text = slowest(&junit(1..=100)).unwrap();
-        let named: Vec<_> = text.lines().filter(|line| line.starts_with("SLOW")).collect();
-        assert_eq!((named.len(), named[0]), (40, "SLOW  100.0 s  crate t100"), "{text}");
-        let text = slowest(&junit(1..=60)).unwrap();
-        assert!(!text.contains("SLOW") && text.contains("t46\n") && !text.contains("t45\n"), "{text}");
+    fn only_the_end_of_a_test_is_a_result() {
+        let event_name = "crate::lib$t".to_owned();
+        let tests = [ListedTest { id: id("t"), package: "crate".to_owned(), event_name, is_ignored: false }];
+        for (line, expected) in [
+            (r#"{"type":"test","event":"ok","name":"crate::lib$t","exec_time":1.5}"#, Some(true)),
+            (r#"{"type":"test","event":"failed","name":"crate::lib$t","stdout":"why"}"#, Some(false)),
+            (r#"{"type":"test","event":"started","name":"crate::lib$t"}"#, None),
+            (r#"{"type":"test","event":"ignored","name":"crate::lib$t"}"#, None),
+            (r#"{"type":"suite","event":"ok","passed":1,"exec_time":1.5}"#, None),
+        ] {
+            let event: Event = serde_json::from_str(line).unwrap();
+            assert_eq!(event.result(&tests).map(|result| result.has_passed), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn every_slow_test_is_listed() {
+        let up_to = |longest: u32| {
+            let result =
+                |n| TestResult { test: id(&format!("t{n}")), has_passed: true, seconds: f64::from(n) };
+            slowest((1..=longest).map(result).collect())
+        };
+        let text = up_to(100);
+        assert!(text.contains(" 100 crate t100\n") && text.ends_with("  61 crate t61\n"), "{text}");
+        let text = up_to(60);
+        assert!(text.ends_with("  46 crate t46\n"), "{text}");
     }
 }

@@ -1,18 +1,20 @@
-//! One build of all programs and tests, and runs of nextest on it.
+//! One build of the programs and tests, and runs of nextest on it.
 //!
-//! In a package of the quick tier, `#[ignore]` leaves a test to the full suite. Elsewhere, such a test only runs by hand.
+//! In a package of the quick tier, `#[ignore]` leaves a test to the full suite. In other packages, it leaves the test to the soak.
 
+use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use super::listing::{self, Listed};
+use super::listing::{self, ListedTest};
 use super::needs::{self, Missing, Need};
-use super::{quick, report};
+use super::quick;
+use super::report::{self, Event, TestResult};
 use crate::programs;
-use crate::steps::{Steps, cargo, cargo_has, output, root, run};
+use crate::steps::{cargo, cargo_has, cargo_without_lints, output, run};
 
 pub const NO_NEXTEST: &str = "cargo-nextest is not installed: cargo install --locked cargo-nextest";
 /// As `DISK_BYTES` of the harness, for block services that run inside a test's process.
@@ -29,40 +31,27 @@ pub struct Profile {
 }
 
 impl Profile {
+    pub const RELEASE: Profile = Profile { release: true };
+
     pub fn cargo(self, arguments: &[&str]) -> Command {
         let mut command = cargo(arguments);
-        command.arg("--locked").args(self.release.then_some("--release"));
+        command.arg("--locked").args(self.option());
         command
     }
 
-    /// Builds the programs, the tests and the simulation together, so that they share their dependencies.
-    pub fn build(self) -> Result<()> {
-        run(self.cargo(&["build", "--workspace", "--bins", "--tests"]))
+    /// Returns the option with which cargo selects this profile.
+    pub fn option(self) -> Option<&'static str> {
+        self.release.then_some("--release")
+    }
+
+    /// Returns the name of this profile's folder in a target directory.
+    pub fn folder(self) -> &'static str {
+        if self.release { "release" } else { "debug" }
     }
 
     /// Builds the simulation with optimisation, and returns its path.
     pub fn simulation(self) -> Result<PathBuf> {
         programs::simulation(self.release)
-    }
-
-    fn nextest(self, action: &str) -> Command {
-        self.cargo(&["nextest", action, "--workspace", "--tests"])
-    }
-
-    fn nextest_of_searches(self) -> Command {
-        if self.release {
-            return self.nextest("run");
-        }
-        let mut command = cargo(&["nextest", "run", "--locked", "--cargo-profile", programs::SEARCH]);
-        command
-            .args(SEARCHES.iter().flat_map(|&(package, program)| ["--package", package, "--test", program]));
-        command
-    }
-
-    fn list(self, filter: &str) -> Result<Vec<Listed>> {
-        let mut list = self.nextest("list");
-        list.args(["--message-format=json", "--run-ignored=all", "--filterset", filter]);
-        listing::parse(&output(&mut list)?)
     }
 }
 
@@ -70,53 +59,78 @@ impl Profile {
 #[derive(Debug)]
 pub struct Suite {
     profile: Profile,
+    /// The options of cargo that select the test programs.
+    targets: Vec<String>,
     missing: Vec<Missing>,
     /// The filter for the tests that `cargo test` runs.
     quick: String,
-    /// The filter for the tests that only run by hand.
-    by_hand: String,
+    /// The filter for the ignored tests outside the quick tier.
+    ignored: String,
 }
 
 impl Suite {
-    /// Builds the tests. Those that lack one of `needs` will be left out.
+    /// Builds all programs and tests. Runs will leave out the tests that lack one of `needs`.
     pub fn prepare(profile: Profile, needs: &[&'static [Need]]) -> Result<Suite> {
+        Suite::prepare_only(profile, needs, vec!["--tests".to_owned()])
+    }
+
+    /// Like [`Suite::prepare`], but builds only the test programs that the cargo options in `targets` select.
+    pub fn prepare_only(profile: Profile, needs: &[&'static [Need]], targets: Vec<String>) -> Result<Suite> {
         ensure!(cargo_has("nextest"), NO_NEXTEST);
-        profile.build()?;
-        let tests = profile.list("all()")?;
+        // One build of the whole workspace lets programs and tests share their dependencies.
+        let mut build = profile.cargo(&["build", "--workspace", "--bins"]);
+        build.args(&targets);
+        run(build)?;
+
+        let missing = needs::probe(needs.iter().copied().flatten())?;
+        let mut suite = Suite { profile, targets, missing, quick: String::new(), ignored: String::new() };
+        let tests = suite.list("all()")?;
         let packages = quick::packages()?;
         let ignored = |is_quick: bool| {
             let tests =
                 tests.iter().filter(|test| test.is_ignored && packages.contains(&test.package) == is_quick);
-            listing::exactly(tests.map(|test| (&test.program, &test.name)))
+            listing::exactly(tests.map(|test| &test.id))
         };
-        let quick = format!("(package(/^({})$/) - {})", packages.join("|"), ignored(true));
-        let missing = needs::probe(needs.iter().copied().flatten())?;
-        Ok(Suite { profile, missing, quick, by_hand: ignored(false) })
+        suite.quick = format!("(package(/^({})$/) - {})", packages.join("|"), ignored(true));
+        suite.ignored = ignored(false);
+        Ok(suite)
     }
 
+    pub fn profile(&self) -> Profile {
+        self.profile
+    }
+
+    /// Returns the filter for the tests that `cargo test` runs.
     pub fn quick(&self) -> &str {
         &self.quick
     }
 
-    /// Includes the tests that only run by hand.
-    pub fn include_ignored(&mut self) {
-        self.by_hand = "none()".to_owned();
+    /// Returns the filter for the ignored tests outside the quick tier.
+    pub fn ignored(&self) -> &str {
+        &self.ignored
     }
 
-    /// The tests of `filter`, whatever they need.
-    pub fn list(&self, filter: &str) -> Result<Vec<Listed>> {
-        self.profile.list(&format!("({filter}) - {}", self.by_hand))
+    /// Lists the tests of `filter`, including ignored ones and those that this machine cannot run.
+    pub fn list(&self, filter: &str) -> Result<Vec<ListedTest>> {
+        let mut list = self.nextest("list");
+        list.args(["--message-format=json", "--run-ignored=all", "--filterset", filter]);
+        listing::parse(&output(&mut list)?)
     }
 
     /// Runs those tests of `filter` that this machine can run, and lists the slowest.
     pub fn run(&self, filter: &str) -> Result<()> {
-        self.run_with(filter, |nextest| nextest)
+        self.run_with(filter, |nextest| nextest, |_| Ok(()))
     }
 
-    /// As [`Suite::run`]. `adjust` adds options or variables.
-    pub fn run_with(&self, filter: &str, adjust: impl Fn(&mut Command) -> &mut Command) -> Result<()> {
-        let filter = format!("({} - {})", needs::without(filter, &self.missing), self.by_hand);
-        let tests = self.profile.list(&filter)?;
+    /// Like [`Suite::run`]. `adjust` adds options or variables, and `record` receives each result as soon as its test has ended.
+    pub fn run_with(
+        &self,
+        filter: &str,
+        adjust: impl Fn(&mut Command) -> &mut Command,
+        mut record: impl FnMut(&TestResult) -> Result<()>,
+    ) -> Result<()> {
+        let filter = format!("({})", needs::without(filter, &self.missing));
+        let tests = self.list(&filter)?;
         if tests.is_empty() {
             ensure!(!self.missing.is_empty(), "there is no such test");
             eprintln!("WARNING: there is no such test that this machine can run");
@@ -124,41 +138,73 @@ impl Suite {
         let searches = SEARCHES.map(|(package, program)| format!("{package}::{program}"));
         let mut outcome = Ok(());
         for is_search in [false, true] {
-            if !tests.iter().any(|test| searches.contains(&test.program) == is_search) {
+            if !tests.iter().any(|test| searches.contains(&test.id.program) == is_search) {
                 continue;
             }
             let (mut nextest, operator) = match is_search {
-                true => (self.profile.nextest_of_searches(), '&'),
-                false => (self.profile.nextest("run"), '-'),
+                true => (self.nextest_of_searches(), '&'),
+                false => (self.nextest("run"), '-'),
             };
             let part = format!("{filter} {operator} binary_id(/^({})$/)", searches.join("|"));
             nextest.args(["--run-ignored=all", "--filterset", &part]).envs([DISK_BYTES]);
+            nextest.args(["--message-format=libtest-json-plus", "--message-format-version=0.1"]);
+            nextest.env("NEXTEST_EXPERIMENTAL_LIBTEST_JSON", "1");
             adjust(&mut nextest);
-            outcome = outcome.and(run_and_report(nextest));
+            outcome = outcome.and(run_and_report(nextest, &tests, &mut record));
         }
         outcome
     }
 
-    /// Prints the results of the steps, and what was left out.
-    pub fn finish(self, steps: Steps) -> Result<()> {
-        let outcome = steps.finish();
+    /// Prints which tests were left out. With `EGGS_CI=1`, that is an error.
+    pub fn report_missing(&self) -> Result<()> {
         for missing in &self.missing {
             eprintln!("{missing}");
         }
-        outcome?;
         ensure!(self.missing.is_empty() || !needs::are_required(), "with EGGS_CI=1 no test may be left out");
         Ok(())
     }
+
+    fn nextest(&self, action: &str) -> Command {
+        let mut command = self.profile.cargo(&["nextest", action, "--workspace"]);
+        command.args(&self.targets);
+        command
+    }
+
+    fn nextest_of_searches(&self) -> Command {
+        if self.profile.release {
+            return self.nextest("run");
+        }
+        let mut command =
+            cargo_without_lints(&["nextest", "run", "--locked", "--cargo-profile", programs::SEARCH]);
+        command
+            .args(SEARCHES.iter().flat_map(|&(package, program)| ["--package", package, "--test", program]));
+        command
+    }
 }
 
-fn run_and_report(mut nextest: Command) -> Result<()> {
-    let junit = root().join("target/nextest/default/junit.xml");
-    let _ = std::fs::remove_file(&junit);
-    // The errors of `run` show the command, and this one has pages of filters.
-    let status = nextest.status()?;
-    if let Ok(junit) = std::fs::read_to_string(&junit) {
-        eprint!("{}", report::slowest(&junit)?);
+/// Runs nextest, which prints its events on standard output and its usual report on standard error.
+fn run_and_report(
+    mut nextest: Command,
+    tests: &[ListedTest],
+    record: &mut impl FnMut(&TestResult) -> Result<()>,
+) -> Result<()> {
+    let mut process = nextest.stdout(Stdio::piped()).spawn().context("cannot run nextest")?;
+    let events = BufReader::new(process.stdout.take().context("nextest has no output")?);
+    let mut results = Vec::new();
+    let mut recorded = Ok(());
+    for line in events.split(b'\n').map_while(Result::ok) {
+        // With `--no-capture`, the output of the tests is between the events.
+        let Ok(event) = serde_json::from_slice::<Event>(&line) else {
+            println!("{}", String::from_utf8_lossy(&line));
+            continue;
+        };
+        if let Some(result) = event.result(tests) {
+            recorded = recorded.and(record(&result));
+            results.push(result);
+        }
     }
+    let status = process.wait()?;
+    eprint!("{}", report::slowest(results));
     ensure!(status.success(), "nextest: {status}");
-    Ok(())
+    recorded
 }

@@ -7,6 +7,7 @@ use eggs_tests::{run, sized};
 use super::{Cluster, SUITE_TOO_LONG, beside, passes};
 
 #[test]
+#[ignore = "the suite takes minutes to compile"]
 fn s3s_e2e_passes_except_for_sts() {
     let cluster = Cluster::start();
     let mut suite = cluster.client("s3s-e2e");

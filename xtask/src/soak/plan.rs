@@ -1,0 +1,150 @@
+//! The list of everything that a soak runs.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
+
+use super::journal::Check;
+use crate::old::{self, Release};
+use crate::test::listing::TestId;
+use crate::test::{LongTests, Suite, UPGRADES};
+
+/// Seeds of the simulation, besides those of its tests. Loans can lose data, so they get the most.
+const SEEDS: [(&str, &str); 14] = [
+    ("names", "9..25"),
+    ("loans", "9..35"),
+    ("links", "3..9"),
+    ("leases", "3..9"),
+    ("locks", "3..9"),
+    ("holds", "4..12"),
+    ("readers", "5..40"),
+    ("tiers", "4..12"),
+    ("needs", "5..13"),
+    ("backups", "5..40"),
+    ("offsite", "1..8"),
+    ("drives", "1..20"),
+    ("versions", "5..25"),
+    ("wide", "5..13"),
+];
+
+/// An environment variable and its value.
+pub type Variable = (&'static str, &'static str);
+
+/// Tests of which CI runs a smaller version. Each entry has a regular expression for their names, and the variables for their full size.
+const SIZES: &[(&str, &[Variable])] = &[
+    ("^planted_bugs_are_caught", &[("EGGS_TEST_STRIDE", "1")]),
+    ("^without_faults_every_client", &[("EGGS_TEST_ROUNDS", "3")]),
+    ("^explore::every_pair", &[("EGGS_EXPLORE", "crashes")]),
+    ("^protocol::every_", &[("EGGS_TEST_STRIDE", "1")]),
+    ("^hosts::backups::(loaded|refusals)::|^hosts::crash::", &[("EGGS_TEST_ROUNDS", "20")]),
+    ("^hosts::deep::", &[("EGGS_TEST_DEPTH", "1250")]),
+    ("^hosts::durability::|^root::mount::model::", &[("EGGS_TEST_ROUNDS", "20")]),
+    ("^hosts::overload::", &[("EGGS_TEST_FILES", "1000000")]),
+    ("^root::heavy_crash::", &[("EGGS_TEST_ROUNDS", "3")]),
+    ("^root::mount::kills::", &[("EGGS_TEST_ROUNDS", "5")]),
+    ("^root::partition::", &[("EGGS_TEST_SECONDS", "60")]),
+    (
+        "s3::(beside_minio::|model::versions_|suites::s3tests)|wherever_a_handover_is_stopped",
+        &[("EGGS_TEST_REQUESTS", "2000"), ("EGGS_TEST_ROUNDS", "20"), ("EGGS_TEST_STRIDE", "1")],
+    ),
+    ("s3::crowd::answers_hold", &[("EGGS_TEST_ROUNDS", "9")]),
+    ("^hosts::month::", &[("EGGS_TEST_SECONDS", "300")]),
+];
+/// The test programs that contain the tests of [`SIZES`], the ignored tests and the upgrades.
+const PROGRAMS: [&str; 4] = ["search", "seeds", "system", "transactions"];
+/// One ignored test would take twenty minutes without this.
+const SIZE_OF_IGNORED: &[Variable] = &[("EGGS_TEST_SECONDS", "600")];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum SoakStage {
+    /// The long tests, which take turns in CI
+    Tests,
+    /// Upgrades from every release
+    Upgrades,
+    /// Full sizes of the tests that CI runs at a small size
+    Sizes,
+    /// The tests that are too long for a slice of CI
+    Ignored,
+    /// More seeds of the simulation
+    Seeds,
+    /// The fuzz targets
+    Fuzz,
+    /// cargo-semver-checks against every release
+    Semver,
+}
+
+impl fmt::Display for SoakStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().expect("no stage is hidden").get_name())
+    }
+}
+
+/// One command that the soak runs.
+#[derive(Debug)]
+pub struct Job {
+    pub stage: SoakStage,
+    pub work: Work,
+}
+
+#[derive(Debug)]
+pub enum Work {
+    Tests { tests: Vec<TestId>, variables: &'static [Variable] },
+    Seeds { workload: &'static str, seeds: &'static str },
+    Fuzz,
+    Semver(Release),
+}
+
+impl Job {
+    /// Returns the checks that get a result from this job: one for each test, or one for the whole job.
+    pub fn checks(&self) -> Vec<Check> {
+        match &self.work {
+            Work::Tests { tests, .. } => tests.iter().map(|test| self.check(test)).collect(),
+            Work::Seeds { workload, seeds } => vec![self.check(format!("{workload} {seeds}"))],
+            Work::Fuzz => vec![self.check("all targets")],
+            Work::Semver(release) => vec![self.check(&release.name)],
+        }
+    }
+
+    pub fn check(&self, name: impl fmt::Display) -> Check {
+        Check { stage: self.stage.to_string(), name: name.to_string() }
+    }
+}
+
+/// Returns the options with which cargo builds only the test programs that the soak needs. Optimising all of them takes twice as long.
+pub fn targets(long: &LongTests) -> Vec<String> {
+    let mut names = BTreeSet::from(PROGRAMS);
+    for test in long.tests() {
+        // nextest calls an integration test `PACKAGE::NAME`. It names the unit tests of a library or a program differently.
+        match test.program.split_once("::") {
+            Some((_, name)) if !name.contains('/') => names.insert(name),
+            _ => return vec!["--tests".to_owned()],
+        };
+    }
+    names.into_iter().map(|name| format!("--test={name}")).collect()
+}
+
+/// Returns all jobs, in the order in which they run.
+pub fn jobs(suite: &Suite, long: &LongTests) -> Result<Vec<Job>> {
+    let tests = |stage, filter: &str, variables| {
+        let tests = Vec::from_iter(suite.list(filter)?.into_iter().map(|test| test.id));
+        ensure!(!tests.is_empty(), "no test matches {filter}");
+        Ok(Job { stage, work: Work::Tests { tests, variables } })
+    };
+    let mut jobs =
+        vec![tests(SoakStage::Tests, &long.filter(), &[])?, tests(SoakStage::Upgrades, UPGRADES, &[])?];
+    for &(names, variables) in SIZES {
+        jobs.push(tests(SoakStage::Sizes, &format!("test(/{names}/)"), variables)?);
+    }
+    // The ignored tests of other packages are the child processes of tests.
+    let ignored = format!("{} & package(/^eggs-(system-tests|crossdir-model)$/)", suite.ignored());
+    jobs.push(tests(SoakStage::Ignored, &ignored, SIZE_OF_IGNORED)?);
+    jobs.extend(
+        SEEDS.map(|(workload, seeds)| Job { stage: SoakStage::Seeds, work: Work::Seeds { workload, seeds } }),
+    );
+    jobs.push(Job { stage: SoakStage::Fuzz, work: Work::Fuzz });
+    let releases = old::releases()?.into_iter();
+    jobs.extend(releases.map(|release| Job { stage: SoakStage::Semver, work: Work::Semver(release) }));
+    Ok(jobs)
+}
