@@ -1,16 +1,18 @@
 //! `cargo xtask ci`: everything that a change must pass.
 
-use std::process::Command;
+use std::collections::BTreeSet;
+use std::process::Stdio;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
+use serde_json::Value;
 
 use crate::api;
 use crate::docs;
 use crate::features;
 use crate::layers;
 use crate::package;
-use crate::steps::{Steps, cargo, cargo_has, run};
+use crate::steps::{Steps, builds_have_lints, cargo, cargo_has, run};
 use crate::test::{Profile, Test};
 
 /// What `cargo deny` can check without a network: the advisories need a clone of a database.
@@ -56,7 +58,7 @@ impl Ci {
             }
             match step {
                 Stage::Fmt => steps.step("fmt", || run(cargo(&["fmt", "--all", "--check"]))),
-                Stage::Clippy => steps.step("clippy", || run(clippy())),
+                Stage::Clippy => steps.step("clippy", clippy),
                 Stage::Api => steps.step("api", api::check),
                 Stage::Layers => steps.step("layers", layers::check),
                 Stage::Features => steps.step("features", features::check),
@@ -77,6 +79,39 @@ impl Ci {
     }
 }
 
-fn clippy() -> Command {
-    cargo(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])
+/// Fails if the compiler or clippy has a warning.
+fn clippy() -> Result<()> {
+    if !builds_have_lints() {
+        return run(cargo(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]));
+    }
+    // `-D warnings` would stop the build that the tests need. Cargo repeats the warnings of crates that it has compiled earlier.
+    let mut build = cargo(&["build", "--workspace", "--all-targets", "--locked", "--message-format=json"]);
+    let built = build.stderr(Stdio::inherit()).output().context("cannot run cargo")?;
+    let diagnostics = diagnostics(&String::from_utf8_lossy(&built.stdout));
+    diagnostics.iter().for_each(|text| eprint!("{text}"));
+    ensure!(built.status.success(), "cargo build: {}", built.status);
+    ensure!(diagnostics.is_empty(), "the build has warnings");
+    Ok(())
+}
+
+/// Returns the distinct warnings and errors in cargo's JSON messages.
+fn diagnostics(messages: &str) -> BTreeSet<String> {
+    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    messages.filter_map(|message| message["message"]["rendered"].as_str().map(str::to_owned)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_of_a_library_and_of_its_tests_is_reported_once() {
+        let warning = r#"{"reason":"compiler-message","message":{"level":"warning","rendered":"unused"}}"#;
+        let artifact = r#"{"reason":"compiler-artifact","fresh":true}"#;
+        assert_eq!(diagnostics(artifact), BTreeSet::new());
+        assert_eq!(
+            diagnostics(&[warning, artifact, warning].join("\n")),
+            BTreeSet::from(["unused".to_owned()])
+        );
+    }
 }
