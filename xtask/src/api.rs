@@ -1,29 +1,31 @@
 //! `cargo xtask api`: the listing of the public Rust API, and the check that programs written for a release still compile.
 //!
-//! `client/api.txt` lists today's API, and `tests/compat/RELEASE/api.txt` that of a release. Each line of a release must still be in
-//! today's listing. That also refuses additions that break callers: `listing` writes lines that name all fields of a struct, all
-//! variants of an enum and all required items of a trait.
+//! The listing has one line for each fact that a caller can rely on. Each line of a release's `tests/compat/RELEASE/api.txt` must
+//! still be in today's listing. This also rejects additions that break callers, because some lines name all fields of a struct, all
+//! variants of an enum or all required items of a trait.
 //!
-//! cargo-semver-checks does more, but it takes many minutes to build, and it follows no types into other crates.
+//! `client/api.txt`, which the next release copies, has only the facts that [`crate::semver`] cannot see: the types of fields,
+//! parameters and results, bounds, handwritten trait implementations, and everything about types from our other crates.
 
 mod listing;
+pub mod rustdoc;
 mod signature;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
 
+pub use self::listing::LEFT_OUT;
 use self::listing::Listed;
-use crate::programs::{FIRST, binary};
-use crate::steps::{cargo, root, run};
+use self::rustdoc::Items;
+use crate::steps::root;
 
 const LISTING: &str = "client/api.txt";
 const RELEASES: &str = "tests/compat";
 /// The libraries that the manual offers to programs.
-const OFFERED: [&str; 3] = ["eggs-client", "eggs-trees", "eggs-report"];
+pub const OFFERED: [&str; 3] = ["eggs-client", "eggs-trees", "eggs-report"];
 /// The crates whose types these expose.
 const EXPOSED: [&str; 7] = [
     "eggs-proto",
@@ -34,17 +36,11 @@ const EXPOSED: [&str; 7] = [
     "eggs-report-core",
     "eggs-shuckle-core",
 ];
-const RUSTDOC: &str = "xtask/src/api/rustdoc.sh";
-/// Some hidden items are promised.
-const RUSTDOC_FLAGS: &str =
-    "-Zunstable-options --output-format=json --document-hidden-items --cap-lints=allow";
-/// The version of rustdoc's JSON that `listing` and `signature` read.
-const FORMAT: u64 = 57;
 
 /// Writes today's listing, and fails if it breaks a promise.
 pub fn write() -> Result<()> {
     let today = today()?;
-    fs::write(root().join(LISTING), &today.text).context(LISTING)?;
+    fs::write(root().join(LISTING), &today.beyond_semver_checks).context(LISTING)?;
     keeps_promises(&today)
 }
 
@@ -52,27 +48,16 @@ pub fn check() -> Result<()> {
     let today = today()?;
     keeps_promises(&today)?;
     let written = fs::read_to_string(root().join(LISTING)).context(LISTING)?;
-    ensure!(written == today.text, "{LISTING} is out of date: run cargo xtask api");
+    ensure!(written == today.beyond_semver_checks, "{LISTING} is out of date: run cargo xtask api");
     Ok(())
 }
 
 fn today() -> Result<Listed> {
-    let mut doc = cargo(&["doc", "--quiet", "--locked", "--no-deps", "--lib"]);
-    // With `FIRST`, dependencies have the features that they have in the whole workspace, so what clippy has checked is used again.
-    doc.args(FIRST.iter().chain(&OFFERED).chain(&EXPOSED).flat_map(|package| ["--package", package]));
-    doc.env("RUSTDOC", root().join(RUSTDOC)).env("RUSTDOCFLAGS", RUSTDOC_FLAGS);
-    run(doc)?;
-    let read = |name: &&str| read(&binary("doc", &format!("{}.json", name.replace('-', "_")))?);
+    let folder = rustdoc::document(&[&OFFERED[..], &EXPOSED].concat(), Items::Public)?;
+    let read = |package: &&str| rustdoc::read(&rustdoc::file(&folder, package));
     let offered = OFFERED.iter().map(read).collect::<Result<Vec<_>>>()?;
     let exposed = EXPOSED.iter().map(read).collect::<Result<Vec<_>>>()?;
     listing::of(&offered, &exposed)
-}
-
-fn read(path: &Path) -> Result<Value> {
-    let json: Value = serde_json::from_slice(&fs::read(path).with_context(|| path.display().to_string())?)?;
-    let format = &json["format_version"];
-    ensure!(format == FORMAT, "rustdoc writes format {format}, and xtask/src/api reads format {FORMAT}");
-    Ok(json)
 }
 
 fn keeps_promises(today: &Listed) -> Result<()> {
@@ -110,6 +95,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+    use crate::steps::run;
 
     const RELEASED: &str = "
         mod types {
@@ -129,13 +115,17 @@ mod tests {
         }";
 
     fn listing(source: &str) -> String {
+        listed(source).text
+    }
+
+    fn listed(source: &str) -> Listed {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("library.rs"), source).unwrap();
-        let mut rustdoc = Command::new(root().join(RUSTDOC));
-        rustdoc.args(RUSTDOC_FLAGS.split(' ')).args(["--edition=2024", "library.rs"]).current_dir(&folder);
-        run(rustdoc).unwrap();
-        let json = read(&folder.path().join("doc/library.json")).unwrap();
-        listing::of(&[json], &[]).unwrap().text
+        let mut command = Command::new(root().join(rustdoc::WRAPPER));
+        command.args(rustdoc::FLAGS).args(["--edition=2024", "library.rs"]).current_dir(&folder);
+        run(command).unwrap();
+        let json = rustdoc::read(&folder.path().join("doc/library.json")).unwrap();
+        listing::of(&[json], &[]).unwrap()
     }
 
     #[test]
@@ -161,6 +151,23 @@ mod tests {
         ] {
             assert_eq!(broken(&promised, &listing(&RELEASED.replace(from, to))), [line], "{from} to {to}");
         }
+    }
+
+    #[test]
+    fn what_breaks_callers_unseen_by_semver_checks_is_listed() {
+        let written = listed(RELEASED).beyond_semver_checks;
+        let (unnamed, named): (Vec<&str>, Vec<&str>) =
+            written.lines().partition(|line| line.contains("::?::"));
+        assert!(unnamed.contains(&"library::?::Unnamed: impl Send for Unnamed"), "{unnamed:?}");
+        let expected = [
+            "library::Client::hidden: fn<T: Copy>(T) -> Unnamed",
+            "library::Client::stat: async fn(&Self, impl AsRef<[u8]>) -> Option<Metadata>",
+            "library::Metadata.size: u64",
+            "library::Observer::seen: fn(&Self)",
+            "library::Refusal::Busy.tries: u8",
+            "library::Space.free: u64",
+        ];
+        assert_eq!(named, expected);
     }
 
     #[test]

@@ -54,6 +54,8 @@ enum Command {
     Docs(docs::Docs),
     /// List the public Rust API in client/api.txt, and check that it keeps what releases have promised
     Api,
+    /// Compare the public Rust API with that of one release, or of each (needs cargo-semver-checks)
+    Semver(semver::Semver),
     /// Write the Rust code of the messages after a change in proto/proto/
     Proto,
     /// Measure a release build of a cluster and print the figures
@@ -75,6 +77,7 @@ fn main() -> ExitCode {
         Command::Dist(rest) => dist::make(&rest),
         Command::Docs(command) => command.run(),
         Command::Api => api::write(),
+        Command::Semver(command) => command.run(),
         Command::Proto => proto::write(),
         Command::Bench(rest) => programs::bench(&rest),
         Command::Old(command) => command.run(),

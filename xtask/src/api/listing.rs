@@ -1,7 +1,8 @@
 //! Turns rustdoc's JSON into sorted lines, each of which is one fact that a caller can rely on.
 //!
 //! The listing has all that the offered crates export, and the types of our other crates that appear in it. Items are named by their
-//! public paths, so moving one to another file changes nothing.
+//! public paths, so moving one to another file changes nothing. Facts that cargo-semver-checks also verifies are marked, so that
+//! `client/api.txt` can omit them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use super::signature::{Signatures, list, tagged, text};
 
 /// What is left out. The first two are for our own programs, and the last two for the dashboard. The messages in the third may get more
 /// fields and variants, and `proto/tests/promised.rs` checks the rest.
-const LEFT_OUT: [&str; 5] = [
+pub const LEFT_OUT: [&str; 5] = [
     "eggs_client::internal::",
     "eggs_client::upkeep::",
     "eggs_proto::pb::",
@@ -51,12 +52,19 @@ struct Listing<'a> {
     defined: BTreeMap<String, Item<'a>>,
     /// Where the types of our crates are defined that the lines name.
     exposed: Vec<String>,
+    /// The names of the offered crates.
+    offered: Vec<&'a str>,
     lines: BTreeSet<String>,
+    /// The lines whose facts cargo-semver-checks verifies.
+    redundant: BTreeSet<String>,
     hidden: BTreeSet<String>,
 }
 
 pub struct Listed {
+    /// All lines. The listings of releases up to 0.5.0 are complete, so they are compared with these.
     pub text: String,
+    /// Only the lines whose facts cargo-semver-checks cannot see.
+    pub beyond_semver_checks: String,
     /// The paths of the listed items that are `#[doc(hidden)]`.
     pub hidden: BTreeSet<String>,
 }
@@ -66,7 +74,9 @@ pub fn of(offered: &[Value], exposed: &[Value]) -> Result<Listed> {
     let mut listing = Listing {
         defined: BTreeMap::new(),
         exposed: Vec::new(),
+        offered: offered.iter().map(|krate| Item::root(krate).name()).collect(),
         lines: BTreeSet::new(),
+        redundant: BTreeSet::new(),
         hidden: BTreeSet::new(),
     };
     for krate in crates.clone() {
@@ -94,7 +104,9 @@ pub fn of(offered: &[Value], exposed: &[Value]) -> Result<Listed> {
         listing.describe(paths.min_by_key(|path| path.len()).unwrap_or(&unnamed), item);
     }
     let text = listing.lines.iter().map(|line| format!("{line}\n")).collect();
-    Ok(Listed { text, hidden: listing.hidden })
+    let beyond_semver_checks =
+        listing.lines.difference(&listing.redundant).map(|line| format!("{line}\n")).collect();
+    Ok(Listed { text, beyond_semver_checks, hidden: listing.hidden })
 }
 
 /// The path at which an item is defined. It is the same in the JSON of every crate, and ids are not.
@@ -138,16 +150,35 @@ impl<'a> Listing<'a> {
         Ok(found)
     }
 
+    /// Adds a line with a fact that cargo-semver-checks verifies if it can see the item. It sees only items that an offered crate
+    /// defines itself, and that have a public path there.
+    fn add_shape(&mut self, path: &str, item: Item<'a>, line: String) {
+        let krate = Item::root(item.krate).name();
+        let is_defined_there = path.split("::").next() == Some(krate);
+        if self.offered.contains(&krate) && is_defined_there && !path.contains("::?::") {
+            self.redundant.insert(line.clone());
+        }
+        self.lines.insert(line);
+    }
+
     fn describe(&mut self, path: &str, item: Item<'a>) {
         if LEFT_OUT.iter().any(|&left| path == left || left.ends_with("::") && path.starts_with(left)) {
             return;
         }
-        if item.json["attrs"].to_string().contains("doc(hidden)") {
+        let is_hidden = item.json["attrs"].to_string().contains("doc(hidden)");
+        if is_hidden {
             self.hidden.insert(path.to_owned());
         }
         let (kind, inner) = tagged(&item.json["inner"]);
         let mut signatures = Signatures::new(item.krate);
-        self.lines.insert(format!("{path}: {}", signatures.item(kind, inner)));
+        let signature = signatures.item(kind, inner);
+        let line = format!("{path}: {signature}");
+        // A bare kind, such as `struct`, only says that the item exists. A hidden item keeps its line as the record that it is promised.
+        if signature == kind && !is_hidden {
+            self.add_shape(path, item, line);
+        } else {
+            self.lines.insert(line);
+        }
         self.exposed.extend(signatures.named.iter().filter_map(|id| definition(item.krate, id)));
         match (kind, tagged(&inner["kind"])) {
             ("struct" | "variant", ("tuple", fields)) => {
@@ -175,7 +206,7 @@ impl<'a> Listing<'a> {
         let is_open = has_private || list(&item.json["attrs"]).iter().any(|name| name == "non_exhaustive");
         let is_plain_variant = item.json["inner"]["variant"]["kind"] == "plain";
         if !is_open && !is_plain_variant {
-            self.lines.insert(format!("{path}: has only {}", names(item.children(ids))));
+            self.add_shape(path, item, format!("{path}: has only {}", names(item.children(ids))));
         }
     }
 
@@ -188,7 +219,7 @@ impl<'a> Listing<'a> {
             ("assoc_const", constant) => constant["value"].is_null(),
             (_, associated) => associated["type"].is_null(),
         });
-        self.lines.insert(format!("{path}: requires only {}", names(required)));
+        self.add_shape(path, item, format!("{path}: requires only {}", names(required)));
     }
 
     fn implementation(&mut self, path: &str, block: Item<'a>) {
@@ -212,7 +243,17 @@ impl<'a> Listing<'a> {
         }
         // A conversion from a type of our inner crates is not for programs.
         let mut named = signatures.named.iter().filter_map(|id| definition(block.krate, id));
-        if named.all(|name| !name.starts_with("eggs_") || self.defined.contains_key(&name)) {
+        if !named.all(|name| !name.starts_with("eggs_") || self.defined.contains_key(&name)) {
+            return;
+        }
+        // cargo-semver-checks compares derived traits and auto traits, but not their bounds.
+        let is_derived = list(&block.json["attrs"]).iter().any(|name| name == "automatically_derived");
+        let defined_at = definition(block.krate, &inner["trait"]["id"]).unwrap_or_default();
+        let is_built_in = defined_at.starts_with("core::") && inner["trait"]["args"].is_null();
+        let is_generic = !list(&inner["generics"]["params"]).is_empty();
+        if (is_derived || inner["is_synthetic"] == true) && is_built_in && !is_generic {
+            self.add_shape(path, block, line);
+        } else {
             self.lines.insert(line);
         }
     }
