@@ -1,5 +1,6 @@
 //! A shard service's life: open, join the cluster, serve, stop.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -169,6 +170,19 @@ impl Service {
             if let Err(error) = self.tidy(usize::MAX, due).await {
                 tracing::warn!(%error, "shards could not be raised to a new level");
             }
+        })
+    }
+
+    /// The shards whose replicas here have not reached the cluster's level yet.
+    pub fn shards_below_level(&self) -> BoxFuture<'_, BTreeSet<ShardId>> {
+        let cluster = Arc::clone(&self.cluster.borrow());
+        Box::pin(async move {
+            let below = self.handler.shell.consensus.local(move |views, _| {
+                let is_due = |view| matches!(eggs_shard_core::level::due(view, &cluster), Ok(Some(_)));
+                ShardId::all().filter(|&shard| views.local(shard.into()).is_some_and(is_due)).collect()
+            });
+            // There is no answer only if this store stops.
+            below.await.unwrap_or_default()
         })
     }
 

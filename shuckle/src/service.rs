@@ -43,8 +43,8 @@ const NEWS_PAUSE: Duration = Duration::from_millis(20);
 const GREET_INTERVAL: Duration = Duration::from_millis(200);
 /// How often missing peers are logged.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
-/// A group of one elects itself at once.
-const FOUND_MAX: Duration = Duration::from_secs(10);
+/// A group of one elects itself immediately, so only a hung disk should reach this limit.
+const FOUND_MAX: Duration = Duration::from_secs(60);
 const FOUND_PAUSE: Duration = Duration::from_millis(2);
 /// The default for a cluster that is founded with three or more peers, so that one host may be lost.
 const REPLICAS_OF_MANY: u32 = 3;

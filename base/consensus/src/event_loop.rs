@@ -339,6 +339,7 @@ impl EventLoop {
             && let Some(mail) = self.mail.pop_front()
         {
             bytes += mail.bytes;
+            self.patience.note_mail(mail.from, mail.came);
             let came = Now { monotonic: mail.came.saturating_duration_since(self.started), wall: mail.wall };
             self.replicas.receive(mail.from, mail.batch, came)?;
         }
@@ -358,7 +359,7 @@ impl EventLoop {
         if !self.ticks.is_due(now) {
             return Ok(false);
         }
-        if self.patience.lets_tick_pass() {
+        if self.patience.lets_tick_pass(self.started + now) {
             self.replicas.tick()?;
         } else {
             self.replicas.skip_tick();

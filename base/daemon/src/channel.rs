@@ -9,7 +9,7 @@ use crate::server::{CONNECTION_WINDOW, FRAME_BYTES_MAX, STREAM_WINDOW};
 
 pub use eggs_wire::{AddressError, Channel};
 
-/// A channel with a request that gets no answer within both times together is closed and opened again.
+/// A connection is closed if the other host's kernel acknowledges nothing for both ping times together.
 const BETWEEN_DAEMONS: Purpose = Purpose {
     stream_window: STREAM_WINDOW,
     connection_window: CONNECTION_WINDOW,
@@ -19,10 +19,11 @@ const BETWEEN_DAEMONS: Purpose = Purpose {
 };
 
 /// A channel to `address` ("host:port"). It connects at the first request, and again when the connection breaks. While
-/// it cannot connect, requests fail within a second or two. Without the `secret`, nothing is encrypted.
+/// it cannot connect, requests fail within a second or two. A slow or frozen host keeps its connection for
+/// [`eggs_wire::SLOW_HOST_MAX`]. Without the `secret`, nothing is encrypted.
 ///
 /// # Errors
 /// Only if `address` is invalid. Must be called within a tokio runtime.
 pub fn connect(address: &str, secret: Option<&Secret>) -> Result<Channel, AddressError> {
-    eggs_wire::connect(address, &BETWEEN_DAEMONS, secret.map(Secret::trust))
+    eggs_wire::connect_patiently(address, &BETWEEN_DAEMONS, secret.map(Secret::trust))
 }

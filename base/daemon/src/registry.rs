@@ -1,7 +1,7 @@
 //! Daemons as clients of shuckle: they join the cluster, send heartbeats and watch the cluster map.
 //!
 //! Shuckle is a list of addresses. One of its replicas leads and answers; the others name the leader. All requests go through
-//! `replicas`: one after another, to the addresses that were given or learned from the map.
+//! `replicas`, to the addresses that were given or learned from the map.
 
 mod error;
 mod heartbeat;
@@ -19,7 +19,7 @@ use eggs_proto::limits::{HEARTBEAT_INTERVAL, LEVEL_PAST, PROTOCOL_VERSION};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, RegistryError, ServiceError as _, pb};
-use eggs_wire_core::ask::Strategy;
+use eggs_wire::{RequestLimits, SLOW_HOST_MAX};
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
@@ -31,11 +31,12 @@ pub use self::replicas::greet;
 pub use self::watch::{MapWatch, same_groups, same_members};
 use crate::secret::Secret;
 
-/// How long one call is tried, and the pauses after all replicas were asked.
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-const CALL: Strategy = Strategy::OneByOne(Duration::from_millis(150), Duration::from_millis(600));
-/// How long the check of a purge may take, for which the registry asks shards.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// For loops that make a new request after each failure.
+const ROUND: RequestLimits = RequestLimits { retry_for: Duration::ZERO, timeout: SLOW_HOST_MAX };
+/// A call is repeated for long enough to outlast an election.
+const CALL: RequestLimits = RequestLimits { retry_for: Duration::from_secs(3), ..ROUND };
+/// For checks, such as that of a purge, for which the registry asks shards.
+const CHECK: RequestLimits = RequestLimits { retry_for: SLOW_HOST_MAX, ..ROUND };
 
 /// Whether the registry may read whole trees, or the way to a directory, for its answer.
 fn is_long(op: &Op) -> bool {
@@ -67,7 +68,7 @@ impl Registry {
             let replicas = Arc::new(Replicas::new(addresses, secret, expected)?);
             let header = pb::RequestHeader { version: PROTOCOL_VERSION, ..pb::RequestHeader::default() };
             let hello = Op::Hello(pb::Hello {});
-            let greet = || replicas.ask(&header, &hello, Strategy::Once, Duration::MAX);
+            let greet = || replicas.ask(&header, &hello, ROUND);
             let (address, answer) = replicas.wait_for(greet, stop).await?;
             let Answer::Hello(hello) = answer else {
                 return Err(nonsense(&address, "its reply is not a greeting").into());
@@ -138,7 +139,7 @@ impl Registry {
     /// If no leader was reached, or it refused.
     pub fn call<'a>(&'a self, op: Op) -> BoxFuture<'a, Result<Answer, RegistryCallError>> {
         let header = pb::RequestHeader { session: eggs_wire::entropy().max(1), sequence: 1, ..self.header() };
-        Box::pin(async move { Ok(self.replicas.ask(&header, &op, CALL, CALL_TIMEOUT).await?.1) })
+        Box::pin(async move { Ok(self.replicas.ask(&header, &op, CALL).await?.1) })
     }
 
     /// Asks which of these entries a user with `grants` must not purge (GC-13). Shards check hard links themselves.
@@ -179,7 +180,7 @@ impl Registry {
     }
 
     async fn objection(&self, op: Op) -> Result<Option<String>, String> {
-        match Box::pin(self.replicas.ask(&self.header(), &op, CALL, CHECK_TIMEOUT)).await {
+        match Box::pin(self.replicas.ask(&self.header(), &op, CHECK)).await {
             Ok((_, Answer::Registered(_))) => Ok(None),
             Ok((address, _)) => Err(format!("unexpected reply from {address}")),
             Err(RegistryCallError::Refused { error, .. })
@@ -197,8 +198,8 @@ impl Registry {
     /// Why there is no answer, for people.
     pub async fn take_credit(&self, op: pb::TakeCredit) -> Result<pb::Credits, String> {
         let op = Op::TakeCredit(op);
-        let timeout = if is_long(&op) { CHECK_TIMEOUT } else { CALL_TIMEOUT };
-        match Box::pin(self.replicas.ask(&self.header(), &op, CALL, timeout)).await {
+        let limits = if is_long(&op) { CHECK } else { CALL };
+        match Box::pin(self.replicas.ask(&self.header(), &op, limits)).await {
             Ok((_, Answer::Credits(credits))) => Ok(credits),
             Ok((address, _)) => Err(format!("unexpected reply from {address}")),
             Err(error) => Err(error.to_string()),
@@ -207,18 +208,16 @@ impl Registry {
 
     async fn check(&self, op: pb::CheckPurge) -> Result<pb::PurgeCheck, String> {
         let op = Op::CheckPurge(op);
-        match Box::pin(self.replicas.ask(&self.header(), &op, CALL, CHECK_TIMEOUT)).await {
+        match Box::pin(self.replicas.ask(&self.header(), &op, CHECK)).await {
             Ok((_, Answer::PurgeCheck(checked))) => Ok(checked),
             Ok((address, _)) => Err(format!("unexpected reply from {address}")),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Sends at most one request to each replica.
+    /// Sends a request to the leader, and fails as soon as all replicas have refused it or are unreachable.
     fn round<'a>(&'a self, op: &'a Op) -> BoxFuture<'a, Result<Answer, RegistryCallError>> {
-        Box::pin(
-            async move { Ok(self.replicas.ask(&self.header(), op, Strategy::Once, Duration::MAX).await?.1) },
-        )
+        Box::pin(async move { Ok(self.replicas.ask(&self.header(), op, ROUND).await?.1) })
     }
 
     /// The cluster map.

@@ -19,8 +19,9 @@ use tonic::transport::Endpoint;
 use tower::{ServiceExt as _, service_fn};
 
 use crate::channel::Channel;
+use crate::patience::SLOW_HOST_MAX;
 use crate::traffic::{Counted, limit_unsent};
-use crate::trust::{Trust, open};
+use crate::trust::{HANDSHAKE_TIMEOUT, Trust, open_within};
 
 /// Connecting within a cluster takes one round trip. If it takes longer than this, packets were lost, and a new attempt
 /// succeeds sooner than the kernel's repetitions, which come ever more slowly.
@@ -63,6 +64,34 @@ pub struct Purpose {
 /// # Errors
 /// Only if `address` is invalid. Must be called within a tokio runtime.
 pub fn connect(address: &str, purpose: &Purpose, trust: Option<&Trust>) -> Result<Channel, AddressError> {
+    channel(address, purpose, tcp_connector(purpose), HANDSHAKE_TIMEOUT, trust)
+}
+
+/// Like [`connect`], but the connection survives while the process at the other end is slow or frozen, for up to [`SLOW_HOST_MAX`].
+/// The times in [`Purpose::ping`] apply to its kernel, which acknowledges packets however busy the process is. So a dead host or a
+/// partition is noticed as quickly as with `connect`. Callers must ask other replicas while this one is silent.
+///
+/// # Errors
+/// As [`connect`].
+pub fn connect_patiently(
+    address: &str,
+    purpose: &Purpose,
+    trust: Option<&Trust>,
+) -> Result<Channel, AddressError> {
+    let [interval, timeout] = purpose.ping;
+    let mut tcp = tcp_connector(purpose);
+    tcp.set_tcp_user_timeout(Some(interval + timeout));
+    let purpose = Purpose { ping: [interval, timeout.max(SLOW_HOST_MAX)], ..*purpose };
+    channel(address, &purpose, tcp, SLOW_HOST_MAX, trust)
+}
+
+fn channel(
+    address: &str,
+    purpose: &Purpose,
+    tcp: HttpConnector,
+    handshake_timeout: Duration,
+    trust: Option<&Trust>,
+) -> Result<Channel, AddressError> {
     let wrong = || AddressError { address: address.to_owned() };
     let authority: Authority = address.parse().map_err(|_| wrong())?;
     if authority.port_u16().is_none() || authority.host().is_empty() || address.contains('@') {
@@ -77,7 +106,7 @@ pub fn connect(address: &str, purpose: &Purpose, trust: Option<&Trust>) -> Resul
         .http2_keep_alive_interval(interval)
         .keep_alive_timeout(timeout)
         .keep_alive_while_idle(purpose.pings_idle);
-    let (tcp, trust, shown) = (tcp_connector(purpose), trust.cloned(), trust.cloned());
+    let (trust, shown) = (trust.cloned(), trust.cloned());
     let silence = Silence::default();
     let traffic = Arc::default();
     let counted = Arc::clone(&traffic);
@@ -90,7 +119,8 @@ pub fn connect(address: &str, purpose: &Purpose, trust: Option<&Trust>) -> Resul
                 let connected = tcp.clone().oneshot(uri.clone()).await.map_err(io::Error::other);
                 connected.map(TokioIo::into_inner).inspect(limit_unsent)
             };
-            let socket = open(trust.as_ref(), HTTP2, connect).await.inspect_err(|_| silence.note(began))?;
+            let opened = open_within(trust.as_ref(), HTTP2, handshake_timeout, connect).await;
+            let socket = opened.inspect_err(|_| silence.note(began))?;
             let stream = match (socket, trust) {
                 (Either::Left(stream), Some(trust)) => Either::Right(plain(stream, trust)),
                 (socket, _) => Either::Left(socket),

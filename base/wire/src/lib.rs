@@ -44,6 +44,7 @@ mod connection;
 mod identity;
 pub mod in_process;
 pub mod memory;
+mod patience;
 mod port_owner;
 mod traffic;
 mod trust;
@@ -54,10 +55,11 @@ pub use buffered::Buffered;
 pub use calls::Calls;
 pub use channel::Channel;
 pub use clocks::{boot_time, is_clock_synchronized};
-pub use connection::{AddressError, Purpose, connect};
+pub use connection::{AddressError, Purpose, connect, connect_patiently};
 pub use identity::{Identity, authority_certificate};
+pub use patience::{Patience, RequestLimits, SLOW_HOST_MAX};
 pub use traffic::{Traffic, limit_unsent};
-pub use trust::{Socket, Trust, is_local, open};
+pub use trust::{Socket, Trust, is_local, open, open_within};
 pub use web_certificate::BrowserCertificate;
 
 // The name of 0.3.0.

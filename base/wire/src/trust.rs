@@ -35,7 +35,7 @@ use crate::identity::{Authority, key_hash, provider};
 use crate::port_owner;
 
 /// A handshake takes one round trip, and a busy host its time. One that does not answer for this long is away.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a process with a login shows until it has a pass. If it showed nothing, a port on the same host could take it for the local user
 /// who runs the cluster.
 const NO_PASS: &str = "none";
@@ -177,11 +177,20 @@ impl Trust {
     /// # Errors
     /// If the other end does not speak TLS, or its certificate is not of this cluster.
     pub async fn encrypt(&self, stream: TcpStream, protocol: &[u8]) -> io::Result<Box<TlsStream<Buffered>>> {
+        self.encrypt_within(stream, protocol, HANDSHAKE_TIMEOUT).await
+    }
+
+    async fn encrypt_within(
+        &self,
+        stream: TcpStream,
+        protocol: &[u8],
+        timeout: Duration,
+    ) -> io::Result<Box<TlsStream<Buffered>>> {
         let name = ServerName::from(stream.peer_addr()?.ip());
         let config = self.config(protocol).map_err(io::Error::other)?;
         // Its state has kilobytes, which would be part of every future that connects.
         let handshake = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, Buffered::new(stream)));
-        match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
+        match tokio::time::timeout(timeout, handshake).await {
             Ok(stream) => Ok(Box::new(TlsStream::Client(stream?))),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer to the greeting in TLS")),
         }
@@ -203,11 +212,16 @@ impl Trust {
 
     /// Opens an encrypted connection. If the port turns out to be one of 0.1.0, the result is a new connection in plain text, if the
     /// cluster may still have such a port.
-    async fn protect<F>(&self, protocol: &[u8], connect: impl Fn() -> F) -> io::Result<Socket>
+    async fn protect<F>(
+        &self,
+        protocol: &[u8],
+        timeout: Duration,
+        connect: impl Fn() -> F,
+    ) -> io::Result<Socket>
     where
         F: Future<Output = io::Result<TcpStream>>,
     {
-        let error = match self.encrypt(connect().await?, protocol).await {
+        let error = match self.encrypt_within(connect().await?, protocol, timeout).await {
             Ok(stream) => return Ok(Either::Right(stream)),
             Err(error) => error,
         };
@@ -249,8 +263,24 @@ pub async fn open<F>(trust: Option<&Trust>, protocol: &[u8], connect: impl Fn() 
 where
     F: Future<Output = io::Result<TcpStream>>,
 {
+    open_within(trust, protocol, HANDSHAKE_TIMEOUT, connect).await
+}
+
+/// Like [`open`], with the given `timeout` for the TLS handshake.
+///
+/// # Errors
+/// As [`open`].
+pub async fn open_within<F>(
+    trust: Option<&Trust>,
+    protocol: &[u8],
+    timeout: Duration,
+    connect: impl Fn() -> F,
+) -> io::Result<Socket>
+where
+    F: Future<Output = io::Result<TcpStream>>,
+{
     match trust {
-        Some(trust) => trust.protect(protocol, connect).await,
+        Some(trust) => trust.protect(protocol, timeout, connect).await,
         None => Ok(Either::Left(connect().await?)),
     }
 }

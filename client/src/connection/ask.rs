@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use crate::connection::hops;
 use crate::connection::map::Map;
-use crate::connection::peer::Peer;
+use crate::connection::peer::{OVERDUE_AFTER, Peer};
 use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
 use crate::metrics::Kind;
@@ -181,8 +181,12 @@ impl Shared {
         let is_registry = group == GroupId::SHUCKLE;
         let known = if is_registry { self.map_at_hand() } else { self.map() };
         let map = &*known;
+        let began = self.asker.now();
         let attempt = |address: Arc<str>, pass_on| {
-            let asked = self.peer(&address).map(|peer| attempt(peer, pass_on));
+            // Short pings detect a frozen host quickly, but would close every connection to a host that is short of CPU.
+            let is_overdue = self.asker.now().saturating_sub(began) >= OVERDUE_AFTER;
+            let choose = |peer: Peer| if is_overdue { peer.for_overdue_request() } else { peer };
+            let asked = self.peer(&address).map(|peer| attempt(choose(peer), pass_on));
             async move {
                 let started = Instant::now();
                 let outcome = match asked {

@@ -19,6 +19,7 @@ use tracing::debug_span;
 
 use crate::connection::ask::{Deadline, hopeless, within};
 use crate::connection::link_count;
+use crate::connection::map::Map;
 use crate::connection::peer::Peer;
 use crate::connection::requests::{CrossdirRequest, ShardRead};
 use crate::connection::shared::Shared;
@@ -44,7 +45,7 @@ pub(super) type WithGrant = (shard_reply::Result, Option<pb::Shared>);
 
 /// Whether an operation that was refused may succeed later. `deadline` counts from the first answer: a cluster that has just come back
 /// needs a moment for its disks, however long it was away.
-fn worth_again(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline) -> bool {
+fn worth_again(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline, map: &Map) -> bool {
     let Some(write_result::Result::Error(error)) = &result.result else { return false };
     match ShardError::from_code(error.code) {
         Some(ShardError::NoBlockServices) => {
@@ -52,10 +53,15 @@ fn worth_again(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline)
             let narrows = matches!(op, write_op::Op::ReplaceBlocks(op) if op.may_narrow);
             !repairs && !narrows && deadline.elapsed() < NO_SPACE_TIMEOUT
         }
-        Some(ShardError::UnsupportedVersion) => deadline.elapsed() < UPGRADE_TIMEOUT,
+        // The shards of an upgraded cluster are raising their levels, which takes long on a busy host.
+        Some(ShardError::UnsupportedVersion) => map.is_upgraded || deadline.elapsed() < UPGRADE_TIMEOUT,
         Some(code) => code.retry() == Retry::Later,
         None => false,
     }
+}
+
+fn is_refused(result: &pb::WriteResult) -> bool {
+    matches!(&result.result, Some(write_result::Result::Error(_)))
 }
 
 fn is_held(result: &pb::WriteResult) -> bool {
@@ -154,7 +160,7 @@ impl Shared {
         shard: ShardId,
         mut ops: Vec<write_op::Op>,
         deadline: Deadline,
-        repeats: fn(&write_op::Op, &pb::WriteResult, &Deadline) -> bool,
+        repeats: fn(&write_op::Op, &pb::WriteResult, &Deadline, &Map) -> bool,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
         if !self.moves_within.lock().is_empty() {
             // Servers give such a copy the room that they give the parts of an upload.
@@ -172,9 +178,11 @@ impl Shared {
             let answered = Deadline::new(deadline.left());
             loop {
                 let deadline = self.slowed.extend(deadline);
-                let again: Vec<usize> = (0..ops.len())
-                    .filter(|&n| is_held(&results[n]) || repeats(&ops[n], &results[n], &answered))
-                    .collect();
+                let is_repeated = |n: usize| {
+                    is_refused(&results[n]) && repeats(&ops[n], &results[n], &answered, &self.map_at_hand())
+                };
+                let again: Vec<usize> =
+                    (0..ops.len()).filter(|&n| is_held(&results[n]) || is_repeated(n)).collect();
                 if again.is_empty() || !deadline.sleep(backoff.pause(entropy())).await {
                     return Ok(results);
                 }
@@ -223,7 +231,7 @@ impl Shared {
         ops: Vec<write_op::Op>,
         deadline: Deadline,
     ) -> Result<Vec<pb::WriteResult>> {
-        self.write_and_repeat(shard, ops, deadline, |_, _, _| false).await
+        self.write_and_repeat(shard, ops, deadline, |_, _, _, _| false).await
     }
 
     async fn try_write(
@@ -441,11 +449,12 @@ mod tests {
             time: 0,
         };
         let writes = write_op::Op::StartEden(pb::StartEden::default());
+        let map = Map::new(&pb::ClusterMapReply::default(), |_| None);
         let repairs = write_op::Op::PlaceReplacements(pb::PlaceReplacements::default());
-        assert!(worth_again(&writes, &refused(ShardError::NoBlockServices), &deadline));
-        assert!(!worth_again(&repairs, &refused(ShardError::NoBlockServices), &deadline));
-        assert!(worth_again(&repairs, &refused(ShardError::Busy), &deadline));
-        assert!(!worth_again(&writes, &refused(ShardError::NotFound), &deadline));
-        assert!(worth_again(&writes, &refused(ShardError::UnsupportedVersion), &deadline));
+        assert!(worth_again(&writes, &refused(ShardError::NoBlockServices), &deadline, &map));
+        assert!(!worth_again(&repairs, &refused(ShardError::NoBlockServices), &deadline, &map));
+        assert!(worth_again(&repairs, &refused(ShardError::Busy), &deadline, &map));
+        assert!(!worth_again(&writes, &refused(ShardError::NotFound), &deadline, &map));
+        assert!(worth_again(&writes, &refused(ShardError::UnsupportedVersion), &deadline, &map));
     }
 }

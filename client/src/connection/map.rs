@@ -8,7 +8,8 @@ use std::time::Instant;
 use eggs_client_core::slow_host::Writable;
 use eggs_client_core::width::Width;
 use eggs_proto::limits::{
-    BLOCK_SERVICES_MAX, CLASS_CLOUD, CLASS_HDD, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS,
+    BLOCK_SERVICES_MAX, CLASS_CLOUD, CLASS_HDD, LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST,
+    LEVEL_PLACEHOLDERS,
 };
 use eggs_proto::{BlockServiceId, flags, pb};
 
@@ -36,6 +37,8 @@ pub(crate) struct Map {
     pub has_level_needs: bool,
     /// The same for [`LEVEL_DRIVES`].
     pub has_level_drives: bool,
+    /// Whether the cluster has switched to this program's level. Single shards may still be below it for a while.
+    pub is_upgraded: bool,
     /// Only a closed cluster has areas.
     pub is_closed: bool,
     /// Whether a bucket takes blocks.
@@ -99,6 +102,7 @@ impl Map {
             has_level_placeholders,
             has_level_needs: reply.level >= LEVEL_NEEDS,
             has_level_drives: reply.level >= LEVEL_DRIVES,
+            is_upgraded: reply.level >= LEVEL,
             is_closed: reply.access.as_ref().is_some_and(|access| access.closed),
             has_bucket,
             has_cloud_on_disks,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use eggs_client_core::fetch_queue::FetchQueue;
-use eggs_wire::{Calls, Channel, Purpose, Trust};
+use eggs_wire::{AddressError, Calls, Channel, Purpose, Trust};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -25,7 +25,11 @@ const CALLS: Purpose = Purpose {
     ping: [Duration::from_millis(500), Duration::from_millis(750)],
     pings_idle: true,
 };
-/// The same for janitors. Every host has one, which talks to many others.
+/// After this time, a request may have lost its connection because a slow host was late with a ping.
+pub(crate) const OVERDUE_AFTER: Duration = CALLS.ping[0].saturating_add(CALLS.ping[1]);
+/// Connections for overdue requests. They stay open while the host's kernel acknowledges packets.
+const SLOW_CALLS: Purpose = Purpose { ping: [Duration::from_secs(1); 2], pings_idle: false, ..CALLS };
+/// The settings of [`CALLS`] for janitors. Every host has one, which talks to many others.
 const UPKEEP_CALLS: Purpose = Purpose { ping: [Duration::from_secs(5), Duration::from_secs(2)], ..CALLS };
 /// Connections that move blocks. On a full link a ping waits behind them for many seconds, so the kernel watches whether bytes arrive.
 pub(crate) const BLOCKS: Purpose =
@@ -46,6 +50,10 @@ pub(crate) struct Peer {
     pub transfers: Pool<Channel>,
     /// Unlike `bulk`, it is always encrypted like `meta`.
     pub large_writes: Channel,
+    /// Replaces `meta` for requests that are overdue.
+    pub slow_meta: Channel,
+    /// Replaces `shard_calls` for requests that are overdue.
+    pub slow_shard_calls: Pool<Calls>,
     /// Streams of short calls, over `meta`.
     pub shard_calls: Pool<Calls>,
     pub block_calls: Pool<Calls>,
@@ -59,6 +67,11 @@ impl Peer {
     /// The same daemon, with its metadata sent over the connection for large writes.
     pub fn for_large_writes(self) -> Peer {
         Peer { meta: self.large_writes.clone(), ..self }
+    }
+
+    /// The same daemon, with its metadata sent over a connection that tolerates a slow host.
+    pub fn for_overdue_request(self) -> Peer {
+        Peer { meta: self.slow_meta.clone(), shard_calls: self.slow_shard_calls.clone(), ..self }
     }
 }
 
@@ -89,21 +102,24 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
     let runtimes = shared.runtimes.get();
     // Only an S3 gateway has such clients, and it may run in the process of a host.
     let is_of_key = shared.passes.as_ref().is_some_and(|passes| matches!(passes.source, Source::Key { .. }));
-    let channel = |purpose: &Purpose, trust: Option<&Trust>| match eggs_wire::connect(address, purpose, trust)
-    {
+    let prefer_inside = |connected: Result<Channel, AddressError>| match connected {
         Ok(channel) if is_of_key => Ok(channel.or_inside(address)),
         connected => connected.map_err(|error| ClientError::Invalid(error.to_string())),
     };
+    let channel =
+        |purpose: &Purpose, trust: Option<&Trust>| prefer_inside(eggs_wire::connect(address, purpose, trust));
     let _on = runtimes.map(|runtimes| runtimes.bulk.enter());
     let bulk = channel(&BLOCKS, trust.map(Trust::for_blocks).as_ref())?;
     let workers = Handle::current();
     let transfers = Pool::new(bulk.clone(), &workers);
-    let large_writes = channel(&LARGE_WRITES, trust)?;
+    let large_writes = prefer_inside(eggs_wire::connect_patiently(address, &LARGE_WRITES, trust))?;
     let block_fetches = Pool::new(Calls::new(bulk.clone(), "/eggs.v1.BlockCalls/Open"), &workers);
     let _on = runtimes.map(|runtimes| runtimes.for_calls().enter());
     let is_upkeep = shared.is_upkeep.load(Ordering::Relaxed);
     let meta = channel(if is_upkeep { &UPKEEP_CALLS } else { &CALLS }, trust)?;
     let shard_calls = Pool::new(Calls::new(meta.clone(), "/eggs.v1.ShardCalls/Open"), &workers);
+    let slow_meta = prefer_inside(eggs_wire::connect_patiently(address, &SLOW_CALLS, trust))?;
+    let slow_shard_calls = Pool::new(Calls::new(slow_meta.clone(), "/eggs.v1.ShardCalls/Open"), &workers);
     let block_calls = Pool::new(Calls::new(meta.clone(), "/eggs.v1.BlockCalls/Open"), &workers);
     let block_writes = Pool::new(Calls::new(meta.clone(), "/eggs.v1.BlockCalls/OpenWrites"), &workers);
     Ok(Peer {
@@ -113,6 +129,8 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
         bulk,
         transfers,
         large_writes,
+        slow_meta,
+        slow_shard_calls,
         shard_calls,
         block_calls,
         block_writes,

@@ -26,8 +26,6 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::metrics::Kind;
 use crate::types::{ClusterSecret, Options};
 
-const REGISTRY_TRY_MAX: Duration = Duration::from_secs(3);
-
 impl Shared {
     pub async fn ask_registry<R: RegistryRequest>(self: &Arc<Self>, request: R) -> Result<R::Reply> {
         R::reply(self.registry(request.op(), self.options.timeout).await?)
@@ -81,9 +79,7 @@ impl Shared {
         let feature = request.op.as_ref().and_then(newer_feature);
         let client = RegistryServiceClient::new(peer.meta);
         let mut client = client.max_decoding_message_size(8 * MESSAGE_BYTES_MAX);
-        let asks_shards = matches!(request.op, Some(registry_request::Op::CheckPurge(_)));
-        let try_max = if asks_shards { TRY_MAX } else { REGISTRY_TRY_MAX };
-        let reply = match within(try_max, client.call(request)).await {
+        let reply = match within(TRY_MAX, client.call(request)).await {
             Ok(reply) => reply,
             Err(outcome) => return outcome,
         };

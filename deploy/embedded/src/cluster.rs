@@ -25,9 +25,9 @@ use crate::manifest::DISKS_MAX;
 use crate::named::{DiskPath, Named, State};
 use crate::{copies, loss, mend, mishaps, plan};
 
-/// All of it must be serving by then, counted from when the shards are checked.
+/// A start fails if it makes no progress for this long after the shards are checked.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
-/// Between two looks at whether it is ready. A whole start takes about a tenth of a second.
+/// The shortest pause between two checks for readiness. A whole start takes about a tenth of a second.
 const LOOK_INTERVAL: Duration = Duration::from_millis(3);
 /// A registry that does not answer by then does not hold up a start or a stop.
 const NOTE_MAX: Duration = Duration::from_secs(2);

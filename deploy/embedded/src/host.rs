@@ -1,5 +1,6 @@
 //! One host of the cluster: all services on one port.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,8 +9,8 @@ use eggs_consensus::peer_streams;
 use eggs_daemon::registry::{JoinError, Registry};
 use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, Secret, metrics};
-use eggs_proto::ClusterId;
 use eggs_proto::tiers::is_bucket;
+use eggs_proto::{ClusterId, ShardId};
 use eggs_shard::StoreService as _;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
@@ -178,9 +179,11 @@ impl RunningHost {
         self.shard.store().handle().unchecked()
     }
 
-    /// Raises the shards that it leads to the level of the cluster, without waiting for the next map.
-    pub async fn raise_levels(&self) {
+    /// Raises the shards that it leads to the level of the cluster, without waiting for the next map. Returns the shards whose replicas
+    /// here are still below that level.
+    pub async fn raise_levels(&self) -> BTreeSet<ShardId> {
         self.shard.raise_levels().await;
+        self.shard.shards_below_level().await
     }
 
     /// How many disks it has that are well, or were since its start.

@@ -1,6 +1,6 @@
 //! A service as a client of the shards: the coordinator for its steps, and a shard for what is above its directories.
 //!
-//! The leader of a shard changes without notice. So a step goes to one replica after another ([`ask`]), and may arrive twice. The
+//! The leader of a shard changes without notice. So a step may go to several replicas ([`Patience`]), and may arrive twice. The
 //! shards answer a repeated one like the first.
 
 use std::collections::BTreeMap;
@@ -16,16 +16,16 @@ use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::{ClusterId, ShardId, Time, pb};
-use eggs_wire::{Asker, Calls, Channel, reason};
-use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, ask, silent};
+use eggs_wire::{Asker, Calls, Channel, Patience, RequestLimits, reason};
+use eggs_wire_core::ask::{Link as _, Outcome};
 use eggs_wire_core::leaders::{Leaders, Target};
 use eggs_wire_core::replies;
 use parking_lot::{Mutex, MutexGuard};
 use prost::bytes::Bytes;
 use tonic::Status;
 
-/// How long one replica may take for a step. Then another one is tried.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long one replica may be silent before the others are asked as well.
+const HEDGE_AFTER: Duration = Duration::from_secs(2);
 /// Connections that are kept. Hints may name any address between two maps, but 256 shards of nine replicas each have fewer.
 const CLIENTS_MAX: usize = 4096;
 
@@ -37,6 +37,7 @@ pub struct ShardClient {
     cluster: ClusterId,
     secret: Secret,
     asker: Arc<Asker>,
+    patience: Arc<Patience>,
     known: Arc<Mutex<Known>>,
 }
 
@@ -51,7 +52,8 @@ struct Known {
 impl ShardClient {
     pub fn new(map: MapWatch, clock: Handle, cluster: ClusterId, secret: Secret) -> Self {
         let asker = Arc::new(Asker::new(Leaders::new(&[], 0)));
-        ShardClient { map, clock, cluster, secret, asker, known: Arc::default() }
+        let patience = Arc::new(Patience::new(HEDGE_AFTER));
+        ShardClient { map, clock, cluster, secret, asker, patience, known: Arc::default() }
     }
 
     /// # Errors
@@ -64,15 +66,10 @@ impl ShardClient {
     ) -> Result<Result<Answer, pb::Error>, String> {
         // The leaders are those of the latest map, or newer.
         drop(self.known());
-        let until = self.asker.now() + within;
-        let question = Question {
-            target: Target::Leader(shard.into()),
-            manner: Strategy::Once,
-            until,
-            renewal: Duration::ZERO,
-        };
+        let limits = RequestLimits { retry_for: Duration::ZERO, timeout: within };
         let attempt = |address: Arc<str>, pass_on| self.attempt(shard, address, pass_on, op.clone());
-        ask(&*self.asker, question, || {}, attempt).await.map_err(|unanswered| {
+        let answer = self.patience.ask(&self.asker, Target::Leader(shard.into()), limits, attempt).await;
+        answer.map_err(|unanswered| {
             // The shard has no leader yet, or the map is old.
             self.map.refresh();
             unanswered.why().unwrap_or_else(|| "no host serves it".to_owned())
@@ -101,10 +98,9 @@ impl ShardClient {
         };
         let request =
             pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op), share: None };
-        let reply = match tokio::time::timeout(ATTEMPT_TIMEOUT, client.call(request)).await {
-            Ok(Ok(reply)) => reply,
-            Ok(Err(status)) => return Outcome::Gone(reason(&status)),
-            Err(_) => return Outcome::Gone(silent(ATTEMPT_TIMEOUT)),
+        let reply = match client.call(request).await {
+            Ok(reply) => reply,
+            Err(status) => return Outcome::Gone(reason(&status)),
         };
         if let Some(header) = reply.header {
             self.clock.observe(Time(header.time));

@@ -1,5 +1,6 @@
 //! Request handling that all services share: it waits for consensus, says why no answer came, and records metrics.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use eggs_daemon::BoxFuture;
 use eggs_daemon::meter::Meter;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb;
+use eggs_wire::SLOW_HOST_MAX;
 
 use crate::quorum::Quorum;
 use crate::relay::Relay;
@@ -47,7 +49,8 @@ impl From<ConsensusError> for Unanswered {
 /// The settings that differ between the shells of the services.
 #[derive(Debug, Clone, Copy)]
 pub struct ShellOptions {
-    /// A request is answered with an error if the replicas have not agreed by then, before the client gives up waiting.
+    /// A request is answered with an error if the replicas have not agreed by then, unless this store leads the group and reaches a quorum.
+    /// In that case the group is only slow, and the request waits for up to [`SLOW_HOST_MAX`].
     pub agree_max: Duration,
     /// The answer to a request that consensus has not answered.
     pub refusal: fn(GroupId, Unanswered) -> pb::Error,
@@ -89,11 +92,37 @@ impl Shell {
         group: GroupId,
         asked: impl Future<Output = Result<R, ConsensusError>>,
     ) -> Result<R, pb::Error> {
-        match tokio::time::timeout(self.options.agree_max, asked).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) => Err(self.refusal(group, Some(error)).await),
-            Err(_) => Err(self.refusal(group, None).await),
+        let mut asked = pin!(asked);
+        let answer = match tokio::time::timeout(self.options.agree_max, &mut asked).await {
+            Ok(answer) => answer,
+            Err(_) => tokio::select! {
+                biased;
+                answer = asked => answer,
+                refusal = self.wait_while_slow(group) => return Err(refusal),
+            },
+        };
+        match answer {
+            Ok(answer) => Ok(answer),
+            Err(error) => Err(self.refusal(group, error).await),
         }
+    }
+
+    /// Returns the refusal of an overdue request, once there is no point in waiting any longer. Refusing it earlier would waste the work
+    /// that is under way, and the caller would send it again.
+    fn wait_while_slow(&self, group: GroupId) -> BoxFuture<'_, pb::Error> {
+        Box::pin(async move {
+            let ShellOptions { agree_max, refusal } = self.options;
+            let deadline = Instant::now() + SLOW_HOST_MAX.saturating_sub(agree_max);
+            loop {
+                let missing = self.quorum.missing(group).await;
+                let leads = self.consensus.leader(group) == Some(self.consensus.store());
+                if missing.is_some() || !leads || Instant::now() >= deadline {
+                    let why = missing.unwrap_or_else(|| "its replicas do not agree in time".to_owned());
+                    return refusal(group, Unanswered::NotAgreed(why));
+                }
+                tokio::time::sleep(agree_max).await;
+            }
+        })
     }
 
     /// Answers a request for the logs or a snapshot, whose first group is `group`.
@@ -107,20 +136,14 @@ impl Shell {
 
     /// The refusal of a request for a group that is not led here.
     pub fn not_leader(&self, group: GroupId) -> BoxFuture<'_, pb::Error> {
-        self.refusal(group, Some(ConsensusError::NotLeader { leader: None }))
+        self.refusal(group, ConsensusError::NotLeader { leader: None })
     }
 
-    /// `error` is `None` if the replicas have not agreed in time.
-    fn refusal(&self, group: GroupId, error: Option<ConsensusError>) -> BoxFuture<'_, pb::Error> {
+    fn refusal(&self, group: GroupId, error: ConsensusError) -> BoxFuture<'_, pb::Error> {
         Box::pin(async move {
             let why = match error {
-                None => {
-                    let missing = self.quorum.missing(group).await;
-                    let unknown = || "its replicas do not agree in time".to_owned();
-                    Unanswered::NotAgreed(missing.unwrap_or_else(unknown))
-                }
-                Some(ConsensusError::NotLeader { leader }) => self.leader(group, leader).await,
-                Some(error) => error.into(),
+                ConsensusError::NotLeader { leader } => self.leader(group, leader).await,
+                error => error.into(),
             };
             (self.options.refusal)(group, why)
         })

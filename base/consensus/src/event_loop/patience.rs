@@ -1,10 +1,15 @@
 //! Gives elections more time on a host that is short of CPU (CS-5).
 //!
 //! Messages of peers come through the async runtime. If they wait there while ticks go on, leaders seem silent, and their elections make
-//! more messages. With hundreds of groups, that never ends. So for a while after a group has lost its leader, a tick passes only when the
-//! runtime has caught up with the one before. At other times no tick is held, because the heartbeats of a busy leader need them.
+//! more messages. With hundreds of groups, that never ends. So for a while after a group has lost its leader or a peer's heartbeat is late,
+//! a tick passes only when the runtime has caught up with the one before. At other times no tick is held, because the heartbeats of a
+//! busy leader need them.
 
-use eggs_consensus_core::Role;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use eggs_consensus_core::{Role, TICK};
+use eggs_proto::StoreId;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -14,18 +19,22 @@ const WAITS: usize = 4;
 const PATIENT_TICKS: usize = 50;
 /// Ticks that are held in a row. The probe may be stuck behind one blocked worker, while the others carry messages.
 const HELD_MAX: usize = 9;
+/// Peers send a heartbeat every three ticks, and count as silent after seven.
+const LATE_AFTER: Duration = TICK.saturating_mul(4);
 
 pub(super) struct Patience {
     runtime: Handle,
     ticks_left: usize,
     held: usize,
+    /// When the last message of each peer arrived. A peer is removed once it is late.
+    heard_at: BTreeMap<StoreId, Instant>,
     /// A task that was started with the last tick, and waits as often as a round trip does.
     probe: Option<JoinHandle<()>>,
 }
 
 impl Patience {
     pub(super) fn new(runtime: Handle) -> Self {
-        Patience { runtime, ticks_left: 0, held: 0, probe: None }
+        Patience { runtime, ticks_left: 0, held: 0, heard_at: BTreeMap::new(), probe: None }
     }
 
     pub(super) fn note_role(&mut self, role: Role) {
@@ -34,8 +43,17 @@ impl Patience {
         }
     }
 
+    pub(super) fn note_mail(&mut self, from: StoreId, came: Instant) {
+        self.heard_at.insert(from, came);
+    }
+
     /// Call this when a tick is due. Returns whether it passes.
-    pub(super) fn lets_tick_pass(&mut self) -> bool {
+    pub(super) fn lets_tick_pass(&mut self, now: Instant) -> bool {
+        let peers = self.heard_at.len();
+        self.heard_at.retain(|_, came| now.saturating_duration_since(*came) < LATE_AFTER);
+        if self.heard_at.len() < peers {
+            self.ticks_left = PATIENT_TICKS;
+        }
         let is_behind = self.probe.as_ref().is_some_and(|probe| !probe.is_finished());
         if is_behind && self.held < HELD_MAX {
             self.held += 1;
@@ -56,16 +74,15 @@ async fn round_trip() {
 
 #[cfg(test)]
 mod tests {
-    use eggs_proto::StoreId;
-
     use super::*;
 
     #[test]
-    fn ticks_wait_for_the_runtime_only_after_an_election() {
+    fn ticks_wait_for_the_runtime_after_an_election() {
         // It runs nothing outside of `block_on`.
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let mut patience = Patience::new(runtime.handle().clone());
-        let ticks = |patience: &mut Patience| (0..10).filter(|_| patience.lets_tick_pass()).count();
+        let ticks =
+            |patience: &mut Patience| (0..10).filter(|_| patience.lets_tick_pass(Instant::now())).count();
         patience.note_role(Role::Follower { leader: Some(StoreId(7)) });
         assert_eq!(ticks(&mut patience), 10);
 
@@ -79,5 +96,21 @@ mod tests {
 
         patience.note_role(Role::Follower { leader: None });
         assert_eq!([ticks(&mut patience), ticks(&mut patience)], [1, 1], "a stuck probe does not stop time");
+    }
+
+    #[test]
+    fn ticks_wait_for_the_runtime_when_a_heartbeat_is_late() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let mut patience = Patience::new(runtime.handle().clone());
+        let came = Instant::now();
+        patience.note_mail(StoreId(7), came);
+        let passed = Vec::from_iter((1..=6).map(|tick| patience.lets_tick_pass(came + TICK * tick)));
+        assert_eq!(passed, [true, true, true, true, false, false]);
+
+        // While the runtime keeps up, a dead peer holds no tick.
+        for tick in 7..=20 {
+            runtime.block_on(patience.probe.as_mut().unwrap()).unwrap();
+            assert!(patience.lets_tick_pass(came + TICK * tick));
+        }
     }
 }

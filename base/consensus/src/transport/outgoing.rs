@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use eggs_consensus_core::PeerBatch;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::{StoreId, pb};
-use eggs_wire::open;
+use eggs_wire::{SLOW_HOST_MAX, open_within};
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -127,7 +127,8 @@ impl Sender {
 
     /// Runs one stream from its greeting to its end, and returns why it ended.
     async fn exchange(&self, joined: Joined, address: &str) -> String {
-        let socket = match open(Some(joined.secret.trust()), &frames::MAGIC, || connect(address)).await {
+        let trust = Some(joined.secret.trust());
+        let socket = match open_within(trust, &frames::MAGIC, SLOW_HOST_MAX, || connect(address)).await {
             Ok(socket) => socket,
             Err(error) => return format!("cannot connect: {error}"),
         };

@@ -134,7 +134,8 @@ impl Registry {
                 () = async {
                     news.notified().await;
                     // News come in bursts, as when the leaders of many groups change at once.
-                    tokio::time::sleep(eager(started.elapsed()).min(pause)).await;
+                    let gather_for = eager(started.elapsed()).max(self.replicas.reply_time());
+                    tokio::time::sleep(gather_for.min(pause)).await;
                 } => {}
                 () = stop.cancelled() => return Ok(()),
             }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use eggs_proto::access::{Caller, Needs, Role};
 use eggs_proto::pb;
 use eggs_proto::pb::registry_request::Op;
+use eggs_wire::RequestLimits;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-use super::{CALL, Registry};
+use super::Registry;
 
 /// The requests of a process that are under way, or whose notes the registry does not have yet. Further ones are refused.
 static UNRECORDED: Semaphore = Semaphore::const_new(1024);
@@ -20,6 +21,7 @@ static UNRECORDED: Semaphore = Semaphore::const_new(1024);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long the notes of a request are tried. After that, only the log of this service has the change.
 const TRY_MAX: Duration = Duration::from_secs(3600);
+const NOTE: RequestLimits = RequestLimits { retry_for: TRY_MAX, timeout: TRY_MAX };
 
 /// Whether services record what this caller does as an admin. They cannot tell a person with the cluster secret from the janitor, nor the users
 /// of an open cluster from each other. These report their changes themselves.
@@ -71,7 +73,7 @@ impl Registry {
             for note in notes {
                 let header =
                     pb::RequestHeader { session: eggs_wire::entropy().max(1), sequence: 1, ..self.header() };
-                are_stored &= self.replicas.ask(&header, &Op::NoteChange(note), CALL, TRY_MAX).await.is_ok();
+                are_stored &= self.replicas.ask(&header, &Op::NoteChange(note), NOTE).await.is_ok();
             }
             are_stored
         })

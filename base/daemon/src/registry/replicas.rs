@@ -1,4 +1,4 @@
-//! The replicas of shuckle: which ones are known, and how one after another is asked until the leader answers.
+//! The replicas of shuckle: which ones are known, and how they are asked until the leader answers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::pb::registry_service_client::RegistryServiceClient;
 use eggs_proto::{ClusterId, GroupId, RegistryError, ServiceError, pb};
-use eggs_wire::{Asker, Channel, has_other_secret, reason};
-use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, ask};
+use eggs_wire::{Asker, Channel, Patience, RequestLimits, SLOW_HOST_MAX, has_other_secret, reason};
+use eggs_wire_core::ask::{Link as _, Outcome};
 use eggs_wire_core::leaders::{Leaders, Target};
 use eggs_wire_core::replies::refused_by_registry;
 use futures_util::future::BoxFuture;
@@ -19,12 +19,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::nonsense;
 use super::retry::{Complaints, RETRY, jittered};
-use super::{CALL_TIMEOUT, JoinError, RegistryCallError, remembered};
+use super::{JoinError, RegistryCallError, remembered};
 use crate::channel::{self, AddressError};
 use crate::secret::Secret;
 
-/// How long one replica may take to answer before another is tried.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long one replica may be silent before the others are asked as well.
+const HEDGE_AFTER: Duration = Duration::from_secs(1);
+/// The hedge delay of requests for which the registry reads from shards.
+const LONG_HEDGE_AFTER: Duration = Duration::from_secs(2);
+/// Callers of [`greet`] wait for all of their peers, so a frozen peer must not hold them up for long.
+const GREET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Connections that are kept: a cluster has at most five replicas of shuckle, and one or two more while they are replaced.
 const CLIENTS_MAX: usize = 32;
 
@@ -37,6 +41,9 @@ pub(super) struct Replicas {
     /// The cluster that the data here belongs to, if there is any.
     expected: Option<ClusterId>,
     asker: Asker,
+    patience: Patience,
+    /// Long requests are timed separately, because their duration does not show how busy the registry is.
+    long_patience: Patience,
     clients: Mutex<BTreeMap<String, RegistryServiceClient<Channel>>>,
 }
 
@@ -59,7 +66,15 @@ impl Replicas {
             }
         }
         let asker = Asker::new(Leaders::new(&given, 0));
-        let replicas = Replicas { given, secret, expected, asker, clients: Mutex::default() };
+        let replicas = Replicas {
+            given,
+            secret,
+            expected,
+            asker,
+            patience: Patience::new(HEDGE_AFTER),
+            long_patience: Patience::new(LONG_HEDGE_AFTER),
+            clients: Mutex::default(),
+        };
         for address in &replicas.given {
             replicas.client(address)?;
         }
@@ -76,6 +91,11 @@ impl Replicas {
             self.given.contains(address) || map.stores.iter().any(|store| store.address == *address)
         };
         self.clients.lock().retain(|address, _| is_known(address));
+    }
+
+    /// How long the registry took for its last reply.
+    pub(super) fn reply_time(&self) -> Duration {
+        self.patience.reply_time()
     }
 
     fn client(&self, address: &str) -> Result<RegistryServiceClient<Channel>, AddressError> {
@@ -98,21 +118,14 @@ impl Replicas {
         &self,
         header: &pb::RequestHeader,
         op: &Op,
-        strategy: Strategy,
-        timeout: Duration,
+        limits: RequestLimits,
     ) -> Result<(String, Answer), RegistryCallError> {
         let failures = &Failures::default();
-        let until = self.asker.now().saturating_add(timeout);
-        let question = Question {
-            target: Target::Leader(GroupId::SHUCKLE),
-            manner: strategy,
-            until,
-            renewal: Duration::ZERO,
-        };
+        let patience = if super::is_long(op) { &self.long_patience } else { &self.patience };
         let attempt = |address: Arc<str>, pass_on| {
             self.attempt(address, pb::RequestHeader { pass_on, ..header.clone() }, op.clone(), failures)
         };
-        let answer = ask(&self.asker, question, || {}, attempt).await;
+        let answer = patience.ask(&self.asker, Target::Leader(GroupId::SHUCKLE), limits, attempt).await;
         match answer.unwrap_or_else(|_| Err(failures.worst().unwrap_or_else(|| self.silent()))) {
             Err(RegistryCallError::Refused { address, mut error })
                 if error.code == RegistryError::Unauthorized.code() =>
@@ -205,9 +218,13 @@ impl Replicas {
     }
 
     fn silent(&self) -> RegistryCallError {
-        let reason = format!("no answer within {} s", CALL_TIMEOUT.as_secs());
-        RegistryCallError::Unreachable { address: self.to_string(), reason }
+        timed_out(&self.to_string(), SLOW_HOST_MAX)
     }
+}
+
+fn timed_out(address: &str, timeout: Duration) -> RegistryCallError {
+    let reason = format!("no answer within {} s", timeout.as_secs());
+    RegistryCallError::Unreachable { address: address.to_owned(), reason }
 }
 
 /// Why the replicas did not answer one request: the last error of each.
@@ -251,7 +268,10 @@ pub fn greet(address: &str, channel: Channel) -> BoxFuture<'_, Result<pb::HelloR
     Box::pin(async move {
         let header = pb::RequestHeader { version: PROTOCOL_VERSION, ..pb::RequestHeader::default() };
         let client = RegistryServiceClient::new(channel);
-        match answer_in(address, call(address, client, header, Op::Hello(pb::Hello {})).await?)? {
+        let reply =
+            tokio::time::timeout(GREET_TIMEOUT, call(address, client, header, Op::Hello(pb::Hello {})));
+        let reply = reply.await.map_err(|_| timed_out(address, GREET_TIMEOUT))??;
+        match answer_in(address, reply)? {
             Answer::Hello(hello) => Ok(hello),
             _ => Err(nonsense(address, "its reply is not a greeting")),
         }
@@ -265,20 +285,16 @@ async fn call(
     op: Op,
 ) -> Result<pb::RegistryReply, RegistryCallError> {
     let unreachable = |reason: String| RegistryCallError::Unreachable { address: address.to_owned(), reason };
-    let timeout = if super::is_long(&op) { super::CHECK_TIMEOUT } else { ATTEMPT_TIMEOUT };
     let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
-    let reply = tokio::time::timeout(timeout, client.call(request))
-        .await
-        .map_err(|_| unreachable(format!("no answer within {} s", timeout.as_secs())))?
-        .map_err(|status| match status.code() {
-            tonic::Code::Unimplemented => nonsense(address, "it is not a shuckle"),
-            // The first is how a closed cluster refuses a process that shows no pass.
-            code if code == tonic::Code::Unauthenticated || has_other_secret(&status) => {
-                let error = pb::Error { message: reason(&status), ..RegistryError::Unauthorized.bare() };
-                RegistryCallError::Refused { address: address.to_owned(), error }
-            }
-            _ => unreachable(reason(&status)),
-        })?;
+    let reply = client.call(request).await.map_err(|status| match status.code() {
+        tonic::Code::Unimplemented => nonsense(address, "it is not a shuckle"),
+        // The first is how a closed cluster refuses a process that shows no pass.
+        code if code == tonic::Code::Unauthenticated || has_other_secret(&status) => {
+            let error = pb::Error { message: reason(&status), ..RegistryError::Unauthorized.bare() };
+            RegistryCallError::Refused { address: address.to_owned(), error }
+        }
+        _ => unreachable(reason(&status)),
+    })?;
     Ok(reply.into_inner())
 }
 

@@ -103,7 +103,8 @@ async fn watch_map(
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            // Polling must not take all the time of a registry that is short of CPU.
+            () = tokio::time::sleep(pause.max(registry.replicas.reply_time()).min(AT_REST)) => {}
             () = async {
                 refresh.notified().await;
                 // Many callers may notice the same mistake at once.

@@ -144,9 +144,22 @@ impl Unanswered {
 /// and the first answer counts. `renew` is called when all replicas were asked in vain, because the cluster map may be old.
 ///
 /// All attempts are polled whenever this future is, so it also works with a waker that does nothing.
-pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
+pub fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
     link: &L,
     question: Question,
+    renew: impl Fn(),
+    attempt: impl Fn(Arc<str>, bool) -> F,
+) -> impl Future<Output = Result<T, Unanswered>> {
+    let retry_until = if question.manner == Strategy::Once { Duration::ZERO } else { Duration::MAX };
+    ask_until_refused(link, question, retry_until, renew, attempt)
+}
+
+/// Like [`ask`], but from `retry_until` on, the request fails as soon as a round has ended and no attempt is in flight. A slow replica
+/// still has time until [`Question::until`].
+pub async fn ask_until_refused<T, L: Link, F: Future<Output = Outcome<T>>>(
+    link: &L,
+    question: Question,
+    retry_until: Duration,
     renew: impl Fn(),
     attempt: impl Fn(Arc<str>, bool) -> F,
 ) -> Result<T, Unanswered> {
@@ -170,7 +183,7 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
                     let is_over = std::mem::replace(&mut all_refuse, true) && attempts.is_empty();
                     match refusal.take() {
                         Some(refusal) if is_over => return Ok(refusal),
-                        _ if question.manner == Strategy::Once => return Err(asking.unanswered(now)),
+                        _ if attempts.is_empty() && now >= retry_until => return Err(asking.unanswered(now)),
                         _ => {}
                     }
                 }

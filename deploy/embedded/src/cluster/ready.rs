@@ -6,6 +6,7 @@ use eggs_daemon::BoxFuture;
 use eggs_daemon::registry::Registry;
 use eggs_proto::limits::SHARDS;
 use eggs_proto::pb;
+use futures_util::future::join_all;
 
 use super::{Cluster, LOOK_INTERVAL, READY_MAX};
 use crate::error::StartError;
@@ -14,6 +15,8 @@ use crate::host::RunningHost;
 
 /// Between two looks at whether the shards are checked, which may take minutes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest pause between two checks for readiness.
+const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// How long a start waits for hosts in other processes.
 const OTHERS_MAX: Duration = Duration::from_secs(10);
 /// Each shard, the coordinator, the registry.
@@ -47,18 +50,29 @@ impl Cluster {
                     // After a power cut this host may be the first one back, and the next one needs it for a quorum.
                     Err(StartError::NotReady { what }) if is_grown(self.data()) => self.awaited = Some(what),
                     Err(error) => return Err(error),
-                    // New shards begin at level 0, where they keep no past and refuse later features.
-                    Ok(()) => {
-                        for host in self.hosts.iter().flatten() {
-                            host.raise_levels().await;
-                        }
-                    }
+                    Ok(()) => self.raise_levels().await,
                 }
                 self.is_ready = true;
                 self.take_notes().await;
             }
             Ok(())
         })
+    }
+
+    /// Brings all shards to the cluster's level. New shards begin at level 0, where they keep no past and refuse later features.
+    ///
+    /// A shard misses a pass if its leader changes meanwhile, so this repeats until some replica of each shard has the level.
+    async fn raise_levels(&self) {
+        let began = Instant::now();
+        loop {
+            let below = join_all(self.hosts.iter().flatten().map(RunningHost::raise_levels)).await;
+            let below_everywhere = below.into_iter().reduce(|a, b| &a & &b).unwrap_or_default();
+            // Leaders in other processes raise their own shards.
+            if below_everywhere.is_empty() || !self.common.others.is_empty() || began.elapsed() > READY_MAX {
+                return;
+            }
+            tokio::time::sleep(look_interval(began.elapsed())).await;
+        }
     }
 
     /// Until shuckle knows of everything: every group is led and has its replicas, every disk that was opened.
@@ -69,28 +83,55 @@ impl Cluster {
             Vec::from_iter(self.common.more.buckets.iter().map(|bucket| bucket.address().to_string()));
         let (id, secret, stop) = (self.id, self.common.secret.clone(), self.stop.clone());
         let ready = async move {
-            let registry = Registry::join(&addresses, Some(secret), Some(id), &stop).await?;
-            let deadline = Instant::now() + limit;
+            let joined =
+                tokio::time::timeout(limit * 2, Registry::join(&addresses, Some(secret), Some(id), &stop));
+            let silent = |_| StartError::NotReady { what: "the registry does not answer".to_owned() };
+            let registry = joined.await.map_err(silent)??;
+            let began = Instant::now();
+            let mut deadline = began + limit;
+            let mut best_progress = 0;
             loop {
                 let missing = match registry.map(false).await {
-                    Ok(map) => missing(&map, disks, &buckets),
+                    Ok(map) => {
+                        if progress(&map) > best_progress {
+                            best_progress = progress(&map);
+                            deadline = Instant::now() + limit;
+                        }
+                        missing(&map, disks, &buckets)
+                    }
                     Err(error) if error.is_fatal() => return Err(error.into()),
                     Err(error) => Some(error.to_string()),
                 };
                 match missing {
                     None => return Ok(()),
                     Some(what) if Instant::now() > deadline => return Err(StartError::NotReady { what }),
-                    Some(_) => tokio::time::sleep(LOOK_INTERVAL).await,
+                    Some(_) => tokio::time::sleep(look_interval(began.elapsed())).await,
                 }
             }
         };
         tokio::select! {
-            ready = tokio::time::timeout(limit * 2, ready) => {
-                ready.unwrap_or_else(|_| Err(StartError::NotReady { what: "the registry does not answer".to_owned() }))
-            }
+            ready = ready => ready,
             failure = self.failed() => Err(failure),
         }
     }
+}
+
+/// The pause before the next check, after waiting for `waited`. Each check makes the registry build a map, and on a host that is short of
+/// CPU that would take the time that the start needs.
+fn look_interval(waited: Duration) -> Duration {
+    (waited / 16).clamp(LOOK_INTERVAL, LOOK_INTERVAL_MAX)
+}
+
+/// A number that rises with each step of a start: a store or disk registers, or a group gets a member or a leader.
+fn progress(map: &pb::ClusterMapReply) -> usize {
+    let of_group = |place: &pb::GroupPlace| {
+        place.wanted.len()
+            + 2 * place.voters.len()
+            + place.learners.len()
+            + usize::from(place.alive && place.leader != 0)
+    };
+    let stores = map.stores.iter().filter(|store| store.alive).count();
+    stores + map.block_services.len() + map.groups.iter().map(of_group).sum::<usize>()
 }
 
 /// What is not there yet, in words.

@@ -158,7 +158,23 @@ fn run_renewed(
     let question = Question { target, manner: strategy, until: world.now.get() + patience, renewal };
     let renew = || world.renewals.set(world.renewals.get() + 1);
     let attempt = |address, pass_on| attempt(Rc::clone(world), address, pass_on);
-    let mut asking = pin!(ask(world, question, renew, attempt));
+    drive(world, ask(world, question, renew, attempt))
+}
+
+/// Asks for one round, or for ten seconds while a replica is silent, as daemons do.
+fn run_one_round(world: &Rc<World>) -> Result<u32, Unanswered> {
+    let question = Question {
+        target: Target::Leader(GroupId::SHUCKLE),
+        manner: Strategy::Hedged(ANOTHER_AFTER),
+        until: world.now.get() + Duration::from_secs(10),
+        renewal: Duration::ZERO,
+    };
+    let attempt = |address, pass_on| attempt(Rc::clone(world), address, pass_on);
+    drive(world, ask_until_refused(world, question, Duration::ZERO, || {}, attempt))
+}
+
+fn drive<T>(world: &Rc<World>, asking: impl Future<Output = T>) -> T {
+    let mut asking = pin!(asking);
     loop {
         if let Poll::Ready(answer) = asking.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return answer;
@@ -418,4 +434,27 @@ fn a_leader_that_is_only_slow_gets_a_request_once_also_while_another_host_is_awa
     assert_eq!(run(&world, LONG_SILENCE).unwrap(), 8);
     world.replies.borrow_mut().insert("b:1", Reply::AnswersAfter(3 * LONG_SILENCE, 8));
     assert_eq!(run(&world, 5 * LONG_SILENCE).unwrap(), 8);
+}
+
+#[test]
+fn a_round_waits_for_a_slow_leader_and_sends_it_one_request() {
+    let slow = Reply::AnswersAfter(Duration::from_secs(7), 1);
+    let world = world(&[("a:1", slow), ("b:1", Reply::Names(Some("a:1"))), ("c:1", Reply::Names(None))]);
+    assert_eq!(run_one_round(&world).unwrap(), 1);
+    assert_eq!(world.asked.borrow().iter().filter(|address| *address == "a:1").count(), 1);
+}
+
+#[test]
+fn a_round_finds_the_successor_of_a_frozen_leader() {
+    let elected_at = Duration::from_secs(1);
+    let world = world(&[("a:1", Reply::Silent), ("b:1", Reply::LeadsFrom(elected_at, 2))]);
+    assert_eq!(run_one_round(&world).unwrap(), 2);
+    assert!(world.now.get() < elected_at + ANOTHER_AFTER, "{:?}", world.now.get());
+}
+
+#[test]
+fn a_round_ends_when_no_replica_is_left_to_wait_for() {
+    let world = world(&[("a:1", Reply::BackAt(Duration::MAX, 1)), ("b:1", Reply::Names(None))]);
+    assert!(run_one_round(&world).is_err());
+    assert!(world.now.get() < ANOTHER_AFTER, "{:?}", world.now.get());
 }

@@ -1,0 +1,95 @@
+//! Waiting for hosts that are slow, without delaying failover from hosts that are dead (ADR 0033).
+//!
+//! A host that is short of CPU looks like a frozen one until its reply arrives. Abandoning the request and sending it again adds to the
+//! host's work, and if every reply is late, no request ever succeeds. So a short timeout only decides when the other replicas are asked
+//! as well. The request to the slow replica stays in flight, and the first reply counts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, Unanswered, ask_until_refused};
+use eggs_wire_core::leaders::Target;
+use parking_lot::Mutex;
+
+use crate::asker::Asker;
+
+/// How long a host whose kernel still acknowledges packets may take for a reply, a ping or a TLS handshake.
+pub const SLOW_HOST_MAX: Duration = Duration::from_secs(10);
+
+/// The time limits of one request.
+#[derive(Debug, Clone, Copy)]
+pub struct RequestLimits {
+    /// How long the request is repeated while all replicas refuse it or are unreachable. Zero allows one round.
+    pub retry_for: Duration,
+    /// How long the request may take while a replica has yet to reply.
+    pub timeout: Duration,
+}
+
+/// Sends one kind of request from a daemon to a group's replicas, and adapts to how quickly they reply.
+#[derive(Debug)]
+pub struct Patience {
+    hedge_after_min: Duration,
+    reply_time: Mutex<Duration>,
+}
+
+impl Patience {
+    /// While replies are quick, another replica is asked after `hedge_after_min` of silence.
+    pub fn new(hedge_after_min: Duration) -> Patience {
+        Patience { hedge_after_min, reply_time: Mutex::default() }
+    }
+
+    /// How long the last successful attempt took. Loops that poll should pause at least this long.
+    pub fn reply_time(&self) -> Duration {
+        *self.reply_time.lock()
+    }
+
+    /// Only late replies raise the delay. Silence does not, so a dead host cannot slow down failover.
+    fn hedge_after(&self, timeout: Duration) -> Duration {
+        (2 * self.reply_time()).min(timeout / 2).max(self.hedge_after_min)
+    }
+
+    /// Asks the replicas of `target` until one replies. `attempt` sends the request once, and needs no timeout of its own.
+    ///
+    /// # Errors
+    /// If no replica has given the answer within `limits`.
+    pub async fn ask<T, F: Future<Output = Outcome<T>>>(
+        &self,
+        asker: &Asker,
+        target: Target,
+        limits: RequestLimits,
+        attempt: impl Fn(Arc<str>, bool) -> F,
+    ) -> Result<T, Unanswered> {
+        let now = asker.now();
+        let question = Question {
+            target,
+            manner: Strategy::Hedged(self.hedge_after(limits.timeout)),
+            until: now.saturating_add(limits.timeout),
+            renewal: Duration::ZERO,
+        };
+        let timed = |address, pass_on| {
+            let (began, attempt) = (asker.now(), attempt(address, pass_on));
+            async move {
+                let outcome = attempt.await;
+                if matches!(outcome, Outcome::Done(_) | Outcome::Passed(..)) {
+                    *self.reply_time.lock() = asker.now().saturating_sub(began);
+                }
+                outcome
+            }
+        };
+        ask_until_refused(asker, question, now.saturating_add(limits.retry_for), || {}, timed).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hedge_delay_follows_the_last_reply_and_leaves_time_for_other_replicas() {
+        let patience = Patience::new(Duration::from_secs(1));
+        for (reply_ms, hedge_ms) in [(0, 1000), (400, 1000), (1500, 3000), (9000, 5000), (2, 1000)] {
+            *patience.reply_time.lock() = Duration::from_millis(reply_ms);
+            assert_eq!(patience.hedge_after(Duration::from_secs(10)), Duration::from_millis(hedge_ms));
+        }
+    }
+}
