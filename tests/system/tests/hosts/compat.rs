@@ -14,7 +14,7 @@ use self::facts::Facts;
 use super::reference::{PROGRAMS, help_of};
 
 /// Whose promises hold.
-const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
+const RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 fn promised_by(release: &str) -> PathBuf {
     checkout().join("tests/compat").join(release).join("programs.txt")
