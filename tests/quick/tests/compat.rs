@@ -5,6 +5,7 @@
 //! files of the next release. The system tests check what needs other programs: options, buckets and S3 objects.
 
 mod since_0_4_0;
+mod since_0_5_0;
 mod stored;
 
 use std::path::PathBuf;
@@ -27,6 +28,9 @@ fn assert_as_stored(release: &str, name: &str, up: &Up, ctl: &Ctl) {
     assert!(differences.is_empty(), "{name} of {release} is not as it was:\n{}", differences.join("\n"));
     if stored::is_since(release, "0.4.0") {
         since_0_4_0::assert_in_effect(up);
+    }
+    if stored::is_since(release, "0.5.0") {
+        since_0_5_0::assert_in_effect(up);
     }
 }
 
@@ -79,10 +83,17 @@ fn a_killed_cluster_of_0_3_0_opens_whole() {
 }
 
 #[test]
-fn a_killed_cluster_of_0_4_0_opens_whole() {
+fn a_killed_cluster_of_0_5_0_opens_whole() {
     if let Ok(release) = std::env::var("EGGS_COMPAT_RECORD") {
         record(&release);
     }
+    opens_whole("0.5.0", "one-killed");
+}
+
+/// The cluster of 0.5.0 was upgraded from this one, so the quick tests still read what 0.4.0 wrote.
+#[test]
+#[ignore = "in the full suite"]
+fn a_killed_cluster_of_0_4_0_opens_whole() {
     opens_whole("0.4.0", "one-killed");
 }
 
@@ -118,17 +129,33 @@ fn three_replicas_of_0_4_0_open_whole() {
 
 #[test]
 #[ignore = "in the full suite"]
+fn three_replicas_of_0_5_0_open_whole() {
+    opens_whole("0.5.0", "three-stopped");
+}
+
+#[test]
+#[ignore = "in the full suite"]
 fn a_backup_of_0_4_0_is_restored_from_its_disks() {
+    restore_from_disks("0.4.0");
+}
+
+#[test]
+#[ignore = "in the full suite"]
+fn a_backup_of_0_5_0_is_restored_from_its_disks() {
+    restore_from_disks("0.5.0");
+}
+
+fn restore_from_disks(release: &str) {
     let scratch = scratch();
     let data = scratch.path().join("data");
-    unpack_cluster("0.4.0", "one-killed", &data);
+    unpack_cluster(release, "one-killed", &data);
     for store in ["shuckle", "shard", "crossdir"] {
         remove_folder(data.join(store));
     }
     Ctl::new(reserve_port()).restore(&default_disks(&data), &data, "--yes").ok();
     let up = Up::start(&data);
     // With the secret, fsck checks the loans of a restored cluster without waiting for the janitor.
-    assert_as_stored("0.4.0", "one-killed", &up, &up.ctl().with_secret(data.join("secret")));
+    assert_as_stored(release, "one-killed", &up, &up.ctl().with_secret(data.join("secret")));
     stored::change(&up.ctl());
     up.stop();
 }
@@ -156,6 +183,10 @@ fn exit_codes_mean_what_they_did() {
         (0, "group ls; share ls"),
         (1, "group rm nothing; share /nothing; object-lock /nothing"),
         (2, "group; share; object-lock /d --hold nonsense; backup; restore"),
+        // These came with 0.5.0.
+        (0, "disk set-losses auto; verify -r --history /"),
+        (1, "verify --history /nothing"),
+        (2, "disk set-losses; disk set-losses nonsense"),
     ] {
         for command in commands.split("; ") {
             assert_eq!(code(command), Some(expected), "eggsctl {command}");

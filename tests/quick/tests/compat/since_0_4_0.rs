@@ -22,12 +22,12 @@ pub fn assert_in_effect(up: &Up) {
 }
 
 /// Ask this after the cluster has answered: what has not ended now had not ended then.
-fn has_passed(end: Duration) -> bool {
+pub fn has_passed(end: Duration) -> bool {
     SystemTime::now() >= UNIX_EPOCH + end
 }
 
 /// The contents of `/lab/result`.
-fn result() -> String {
+pub fn result() -> String {
     (1..=100).map(|n| format!("{n}\n")).collect()
 }
 

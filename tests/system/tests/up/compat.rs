@@ -1,6 +1,7 @@
 //! How the settings and directories that releases have stored behave today. The quick tests check that those clusters open whole.
 
 mod since_0_3_0;
+mod since_0_5_0;
 
 use eggs_tests::{TOO_LONG, Up, runtime, scratch, unpack_cluster, until, until_upgraded};
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! A cluster of 0.3.0 that has a bucket as a disk, and an export, and the backup that 0.4.0 made of the same files.
-//! Each archive has the data of its MinIO.
+//! A cluster of 0.3.0 that has a bucket as a disk, and an export, and the backups that later releases made of the same
+//! files. Each archive has the data of its MinIO.
 
 use std::path::Path;
 
@@ -55,7 +55,7 @@ fn a_stored_cluster_reads_writes_and_exports_to_minio() {
     ctl.run_with(["put", "-", "/exported/new"], &new).ok();
     ctl.ok("rm /exported/goes");
     until("the export has both changes", TOO_LONG, || {
-        (cloud.rclone("lsf --files-only server:mirror/e").text() == "new\nstays\n").then_some(())
+        (cloud.rclone("lsf -R server:mirror/e").text() == ".eggs-export/\nnew\nstays\n").then_some(())
     });
     for name in ["new", "stays"] {
         let object = cloud.rclone(&format!("cat server:mirror/e/{name}")).code(0);
@@ -66,7 +66,16 @@ fn a_stored_cluster_reads_writes_and_exports_to_minio() {
 
 #[test]
 fn an_encrypted_backup_of_0_4_0_is_restored_from_the_bucket_alone() {
-    let cloud = stored(&checkout().join("tests/compat/0.4.0/backup.tar.zst"));
+    restore_from_bucket("0.4.0");
+}
+
+#[test]
+fn an_encrypted_backup_of_0_5_0_is_restored_from_the_bucket_alone() {
+    restore_from_bucket("0.5.0");
+}
+
+fn restore_from_bucket(release: &str) {
+    let cloud = stored(&checkout().join(format!("tests/compat/{release}/backup.tar.zst")));
     let key = with_key(BACKUP_KEY);
     let no_cluster = cloud.ctl(&Ctl::new(reserve_port())).with_variables(&key);
     no_cluster.restore(&["s3://cold/p"], &cloud.path("data"), "--yes").ok();

@@ -1,4 +1,4 @@
-//! Objects that the gateways of 0.3.0 and 0.4.0 stored, read by `curl` with an access key of that time.
+//! Objects that the gateways of 0.3.0 and later releases stored, read by `curl` with an access key of that time.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -35,6 +35,23 @@ const SETTINGS: [(&str, &str); 7] = [
     ("/locked?retention=", "<Mode>COMPLIANCE<"),
     ("/locked?retention=", "<RetainUntilDate>2077-01-01T03:54:30.000Z<"),
     ("/note?legal-hold=", "<Status>ON<"),
+];
+
+/// The versions that 0.5.0 listed after `from` was written twice and moved to `to`: key, id and contents.
+const MOVED_VERSIONS: [(&str, &str, &str); 3] = [
+    ("from", "38a0000000000001", "first"),
+    ("from", "38a0000000000002", "second"),
+    ("to", "18f78a569ddcd3d2", "second"),
+];
+/// The delete marker that the move left at `from`.
+const MOVE_MARKER: &str = "d38a0000000000002";
+/// Headers with which 0.5.0 answered for `to`.
+const MOVED_HEADERS: [&str; 5] = [
+    "content-type: text/csv",
+    "etag: \"a9f0e61a137d86aa9db53465e0801612\"",
+    "last-modified: Mon, 04 Jan 2027 10:31:20 GMT",
+    "x-amz-meta-colour: green",
+    "x-amz-version-id: 18f78a569ddcd3d2",
 ];
 
 /// Starts a copy of a release's cluster in `data`. Returns it, and the address of its gateway.
@@ -78,7 +95,39 @@ fn a_stored_bucket_has_its_versions_locks_and_rules() {
     let data = scratch();
     let (up, address) = start("0.4.0", data.path());
     let key = up.ctl().ok("cat /examples/owner").text();
-    let get = |request: &str| curl(&key, "--get", &format!("http://{address}/versions{request}")).text();
+    assert_versions_locks_and_rules(&key, address);
+    up.stop();
+}
+
+#[test]
+fn a_stored_move_has_versions_at_both_keys() {
+    let data = scratch();
+    let (up, address) = start("0.5.0", data.path());
+    let key = up.ctl().ok("cat /examples/owner").text();
+    let request =
+        |method: &str, rest: &str| curl(&key, method, &format!("http://{address}/moves{rest}")).text();
+
+    let listed = request("--get", "?versions=");
+    assert_eq!(listed.matches("<VersionId>").count(), 4, "{listed}");
+    let marker = listed.split("DeleteMarker>").nth(1);
+    assert!(marker.is_some_and(|marker| marker.contains(MOVE_MARKER)), "{listed}");
+    for (object, id, contents) in MOVED_VERSIONS {
+        assert!(listed.contains(&format!("<VersionId>{id}<")), "{id}: {listed}");
+        assert_eq!(request("--get", &format!("/{object}?versionId={id}")), contents);
+    }
+    let headers = request("--head", "/to");
+    for header in MOVED_HEADERS {
+        assert!(headers.lines().any(|line| line == header), "{header} is missing:\n{headers}");
+    }
+    let tags = request("--get", "/to?tagging=");
+    assert!(tags.contains("<Tag><Key>c</Key><Value>d</Value></Tag>"), "{tags}");
+    // This cluster was upgraded from the one of 0.4.0, so it has that bucket too.
+    assert_versions_locks_and_rules(&key, address);
+    up.stop();
+}
+
+fn assert_versions_locks_and_rules(key: &str, address: SocketAddr) {
+    let get = |request: &str| curl(key, "--get", &format!("http://{address}/versions{request}")).text();
 
     let listed = get("?versions=");
     assert_eq!(listed.matches("<VersionId>").count(), 10, "{listed}");
@@ -94,5 +143,4 @@ fn a_stored_bucket_has_its_versions_locks_and_rules() {
         let answer = get(request);
         assert!(answer.contains(part), "{request} lacks {part}: {answer}");
     }
-    up.stop();
 }
