@@ -4,6 +4,7 @@
 //! Calls that replace or erase blocks are made with nothing to do: the janitor's tests have the rest.
 
 mod since_0_2_0;
+mod since_0_5_0;
 
 use std::borrow::Cow;
 use std::io::Cursor;
