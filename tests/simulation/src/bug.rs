@@ -19,7 +19,7 @@ use std::str::FromStr;
 use eggs_client_core::needs::Need;
 use eggs_machine::table::prefix_end;
 use eggs_machine::{Machine, Outcome, Row, Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, TransactionId, pb};
 use eggs_shard_core::ShardMachine;
@@ -515,7 +515,7 @@ fn as_old_program<T: Table + ?Sized>(
 }
 
 /// Placeholders came with 0.3.0. To 0.1.0, `SetLevel` and what came with level 2 are operations without a meaning. The holders of
-/// files and the collection of attributes came with 0.4.0. No release knows fitted spans.
+/// files and the collection of attributes came with 0.4.0. Fitted spans came with 0.5.0.
 fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {
@@ -527,7 +527,7 @@ fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
             Some(
                 Op::StartEden(pb::StartEden { span: Some(span), .. })
                 | Op::ExtendEden(pb::ExtendEden { span: Some(span), .. }),
-            ) => {
+            ) if level < LEVEL_DRIVES => {
                 if let Some(pb::new_span::Body::Blocks(blocks)) = &mut span.body {
                     blocks.fitting = None;
                 }

@@ -4,7 +4,9 @@
 //! `bug::as_old_program`. Registries, coordinators, block services and clients always run today's version. The tests in
 //! `tests/system/tests/upgrade` run the real programs of each release.
 
-use eggs_proto::limits::{LEVEL, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+
+const _: () = assert!(LEVEL == LEVEL_DRIVES, "`bug::as_known_at` must remove what the new level adds");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Release {
@@ -12,6 +14,7 @@ pub(crate) enum Release {
     V0_2,
     V0_3,
     V0_4,
+    V0_5,
     Today,
 }
 
@@ -23,8 +26,14 @@ impl Release {
             Release::V0_2 => LEVEL_PAST,
             Release::V0_3 => LEVEL_PLACEHOLDERS,
             Release::V0_4 => LEVEL_NEEDS,
+            Release::V0_5 => LEVEL_DRIVES,
             Release::Today => LEVEL,
         }
+    }
+
+    /// Whether the simulated stores of this release forward requests to the leader.
+    pub fn forwards_requests(self) -> bool {
+        matches!(self, Release::V0_5 | Release::Today)
     }
 
     /// Whether it keeps purged files of the log for reuse.

@@ -8,6 +8,7 @@ mod from_0_1_0;
 mod from_0_2_0;
 mod from_0_3_0;
 mod from_0_4_0;
+mod from_0_5_0;
 mod old_clients;
 mod plain_text;
 mod sharing;

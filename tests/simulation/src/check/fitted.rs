@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use eggs_proto::limits::LEVEL_DRIVES;
 use eggs_proto::{flags, pb};
 
 use super::safety::spans_on_disks;
-use crate::release::Release;
 use crate::violation::{Check, Violation};
 use crate::world::World;
 
@@ -17,7 +17,7 @@ pub(crate) fn check(world: &World) -> Result<(), Violation> {
     let losses = map.layouts.as_ref().and_then(|layouts| layouts.losses).unwrap_or(2);
     let has_three_domains = BTreeSet::from_iter(domains.values()).len() >= 3;
     for (file, span) in spans_on_disks(world, |_| true)? {
-        if span.fit() == pb::Fit::Exact && world.cluster.founder != Release::Today {
+        if span.fit() == pb::Fit::Exact && world.cluster.founder.level() < LEVEL_DRIVES {
             continue;
         }
         let holders = Vec::from_iter(span.blocks.iter().map(|block| domains.get(&block.block_service)));

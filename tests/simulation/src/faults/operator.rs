@@ -118,6 +118,7 @@ impl World {
             Release::V0_2 => ["upgrade from 0.2.0", "return to 0.2.0"],
             Release::V0_3 => ["upgrade from 0.3.0", "return to 0.3.0"],
             Release::V0_4 => ["upgrade from 0.4.0", "return to 0.4.0"],
+            Release::V0_5 => ["upgrade from 0.5.0", "return to 0.5.0"],
             Release::Today => ["reinstallation"; 2],
         };
         self.report.fault(if goes_back { back } else { upgrade });

@@ -30,7 +30,7 @@ impl World {
     /// Returns the message that the node's handlers get, if they get one.
     pub(crate) fn relay(&mut self, envelope: Envelope) -> Option<Envelope> {
         let passes_on = match &self.nodes[envelope.to.0] {
-            Node::Shards(host) => !host.is_old(),
+            Node::Shards(host) => host.forwards_requests(),
             node => node.is_store(),
         };
         match envelope.rpc {

@@ -170,6 +170,10 @@ impl ShardStore {
         self.release != Release::Today
     }
 
+    pub fn forwards_requests(&self) -> bool {
+        self.release.forwards_requests()
+    }
+
     /// From its next start on it has the new program.
     pub fn upgrade(&mut self) {
         self.install(Release::Today);

@@ -41,8 +41,15 @@ fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
         return (Release::Today, Release::Today);
     }
     if options.workload == WorkloadKind::Drives {
-        let is_old = options.faults && options.bug.is_none() && kernel.chance(300);
-        return if is_old { (Release::V0_4, Release::V0_4) } else { (Release::Today, Release::Today) };
+        let may_upgrade = options.faults && options.bug.is_none();
+        let release = if may_upgrade && kernel.chance(300) {
+            Release::V0_4
+        } else if may_upgrade && kernel.chance(400) {
+            Release::V0_5
+        } else {
+            Release::Today
+        };
+        return (release, release);
     }
     // All programs were replaced at once, as those of `eggsctl up` are. The cluster switches to today's level in its first seconds.
     let at_once = (Release::V0_1, Release::Today);

@@ -4,7 +4,16 @@ use eggs_tests::{Up, old_programs, scratch};
 
 #[test]
 fn snapshots_keep_their_ways_if_made_with_0_2_0() {
-    let old = old_programs("0.2.0");
+    snapshot_survives_a_move("0.2.0");
+}
+
+#[test]
+fn snapshots_keep_their_ways_if_made_with_0_5_0() {
+    snapshot_survives_a_move("0.5.0");
+}
+
+fn snapshot_survives_a_move(release: &str) {
+    let old = old_programs(release);
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let (ctl, old_ctl) = (up.ctl(), up.ctl().with_programs(old));

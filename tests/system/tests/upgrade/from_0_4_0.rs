@@ -7,7 +7,7 @@ use eggs_tests::{Ctl, runtime, until_level, until_upgraded};
 use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, from_0_3_0, with_release};
 
 /// Fills a new directory with what the load does not use. 0.4.0 has added versions and their locks.
-fn fill(ctl: &Ctl, directory: &str) {
+pub fn fill(ctl: &Ctl, directory: &str) {
     from_0_3_0::fill(ctl, directory);
     ctl.ok(&format!("mkdir {directory}/versions"));
     let _ = ctl.run(["policy", "set", &format!("{directory}/versions"), "object-lock=on"]).code(0);
@@ -18,7 +18,7 @@ fn fill(ctl: &Ctl, directory: &str) {
     ctl.ok(&format!("object-lock {file} --for 1d"));
 }
 
-fn assert_filled(ctl: &Ctl, directory: &str) {
+pub fn assert_filled(ctl: &Ctl, directory: &str) {
     from_0_3_0::assert_filled(ctl, directory);
     let file = format!("{directory}/versions/file");
     let first = &ctl.ok(&format!("log --json {file}")).json()[1];

@@ -250,10 +250,19 @@ fn login_takes_the_addresses_of_its_line_if_the_named_ones_do_not_answer() {
 /// Services of 0.2.0 speak plain text within a host, and are upgraded one after the other.
 #[test]
 fn services_share_a_host_with_0_2_0() {
-    let old = old_programs("0.2.0");
+    services_share_a_host("0.2.0");
+}
+
+#[test]
+fn services_share_a_host_with_0_5_0() {
+    services_share_a_host("0.5.0");
+}
+
+fn services_share_a_host(release: &str) {
+    let old = old_programs(release);
     let folder = scratch();
     let mut daemons = Daemons::start_closed(folder.path());
-    // A cluster that this version has founded refuses stores of 0.2.0, so that version founds another one.
+    // A cluster that this version has founded refuses stores of a lower level, so the release founds another one.
     for name in Daemons::names() {
         daemons.kill(name);
         std::fs::remove_dir_all(daemons.data(name)).unwrap();
