@@ -126,6 +126,10 @@ impl Handler {
                     let message = eggs_proto::backups::READ_ONLY.to_owned();
                     return Err(pb::Error { message, ..CrossdirError::Unauthorized.bare() });
                 }
+                // Clients ask the followers while the leader is slow. The checks below would load the shards for nothing.
+                if self.shell.consensus.followed(GROUP).is_some() {
+                    return Err(self.shell.not_leader(GROUP).await);
+                }
                 let shard = shards.place(&op, placing);
                 let room = shards.room(&op, shard, self.shell.consensus.is_almost_full());
                 let mut areas = areas_of(&op, caller, shards).await;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use eggs_crossdir_core::driver::STEP_TIMEOUT;
 use eggs_crossdir_core::{Received, Room, place};
 use eggs_daemon::registry::MapWatch;
 use eggs_proto::balance::Balance;
@@ -12,7 +11,7 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::room::FullHosts;
 use eggs_proto::{InodeId, ShardId, pb};
 use eggs_replica::ShardClient;
-use eggs_wire::entropy;
+use eggs_wire::{SLOW_HOST_MAX, entropy};
 use parking_lot::{Mutex, MutexGuard};
 
 /// Sends steps to the leaders of the shards. Cheap to clone.
@@ -80,7 +79,8 @@ impl Shards {
     }
 
     async fn call(&self, shard: ShardId, op: Op) -> Received<Answer> {
-        match self.client.call(shard, op, STEP_TIMEOUT).await {
+        // The driver repeats a step sooner than this, but still accepts the reply to an earlier attempt.
+        match self.client.call(shard, op, SLOW_HOST_MAX).await {
             Ok(Ok(answer)) => Received::Answer(answer),
             Ok(Err(error)) => Received::Refused(error),
             Err(why) => Received::Lost(why),

@@ -29,7 +29,7 @@ async fn mark(context: &Context, due: &watch::Sender<Vec<pb::Area>>) {
     let mut markings = Markings::new();
     loop {
         context
-            .until(|map| {
+            .until_next_round(|map| {
                 context.is_chosen(map)
                     && map.level >= LEVEL_AREAS
                     && map.access.as_ref().is_some_and(|access| access.closed)

@@ -101,7 +101,7 @@ async fn is_active(context: &Context, was_paused: &mut bool) -> bool {
         context.lateness.lock().stop();
         context.momentum.lock().end(context.collect_interval(), context.now());
     }
-    context.until(takes_part).await;
+    context.until_next_round(takes_part).await;
     if context.collects() {
         return true;
     }

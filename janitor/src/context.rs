@@ -200,6 +200,16 @@ impl Context {
         Share::of_upkeep(&self.map.get(), self.boot)
     }
 
+    /// Waits until a job that can be postponed should begin its next round, which needs a map of which this is true. It pauses while the
+    /// cluster is short of CPU, so that maintenance leaves the CPU to users.
+    pub async fn until_next_round(&self, holds: impl Fn(&pb::ClusterMapReply) -> bool) {
+        let rest = self.registry.rest();
+        if !rest.is_zero() {
+            tokio::time::sleep(rest).await;
+        }
+        self.until(holds).await;
+    }
+
     /// Waits for a map of which this is true.
     pub async fn until(&self, holds: impl Fn(&pb::ClusterMapReply) -> bool) {
         let mut maps = self.map.receiver();

@@ -35,7 +35,7 @@ pub(crate) async fn run(context: &Context) {
     let mut pause = context.settings.tier_interval;
     loop {
         tokio::time::sleep(pause.max(PAUSE_MIN)).await;
-        context.until(|map| may_delete(context, map)).await;
+        context.until_next_round(|map| may_delete(context, map)).await;
         let began = Instant::now();
         let mut round = Round { context, places: Places::default(), next_at: Time::MAX, deleted: 0 };
         if let Err(error) = known.update(&mut round).await {

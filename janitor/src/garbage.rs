@@ -81,7 +81,7 @@ async fn until_it_takes_part(context: &Context) {
     if !takes_part(&context.map.get()) {
         Round::default().refer(context);
     }
-    context.until(takes_part).await;
+    context.until_next_round(takes_part).await;
 }
 
 impl Round {

@@ -29,7 +29,7 @@ pub(crate) async fn run(context: &Context) {
     let mut pause = PAUSE_MIN;
     loop {
         tokio::time::sleep(pause.max(context.collect_interval())).await;
-        context.until(|map| context.is_chosen(map) && map.level >= LEVEL_TOTALS).await;
+        context.until_next_round(|map| context.is_chosen(map) && map.level >= LEVEL_TOTALS).await;
         let began = Instant::now();
         if let Err(error) = watch.round(context).await {
             tracing::debug!(%error, "cannot look at the quotas");

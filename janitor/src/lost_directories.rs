@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(crate) async fn run(context: &Context) {
     loop {
         sleep(INTERVAL).await;
-        context.until(|map| context.is_chosen(map) && map.level >= LEVEL_AREAS).await;
+        context.until_next_round(|map| context.is_chosen(map) && map.level >= LEVEL_AREAS).await;
         match round(context).await {
             Ok(lost) => *context.lost_directories.lock() = lost,
             Err(error) => tracing::debug!(%error, "cannot check the directories of grants and access keys"),

@@ -33,7 +33,7 @@ pub(crate) async fn run(context: &Context) {
     loop {
         tokio::time::sleep(context.settings.tier_interval.max(PAUSE_MIN)).await;
         context
-            .until(|map| {
+            .until_next_round(|map| {
                 context.is_chosen(map) && map.level >= LEVEL_DRIVES && !Destruction::Collection.waits(map)
             })
             .await;

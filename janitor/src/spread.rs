@@ -92,7 +92,7 @@ async fn rounds(context: &Context) {
         });
     };
     loop {
-        context.until(|map| map.spans.is_some() || context.is_chosen(map)).await;
+        context.until_next_round(|map| map.spans.is_some() || context.is_chosen(map)).await;
         if !is_needed() {
             return context.board.retain(Spread, |_| false);
         }

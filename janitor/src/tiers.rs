@@ -86,7 +86,7 @@ pub(crate) async fn run(context: &Context) {
         }
         let has_share =
             |map: &pb::ClusterMapReply| Share::of_upkeep(map, context.boot).among_few() != Share::NONE;
-        context.until(|map| has_share(map) && has_bucket(map)).await;
+        context.until_next_round(|map| has_share(map) && has_bucket(map)).await;
         let round = Round {
             context,
             agenda: Mutex::default(),

@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &Context) {
     let mut pause = INTERVAL;
     loop {
         let has_share = |map: &pb::ClusterMapReply| Share::of_upkeep(map, context.boot) != Share::NONE;
-        context.until(|map| has_share(map) && map.level >= LEVEL_TOTALS).await;
+        context.until_next_round(|map| has_share(map) && map.level >= LEVEL_TOTALS).await;
         let began = Instant::now();
         let outcome = round(context, context.upkeep_share()).await;
         let took = began.elapsed().min(PAUSE_MAX);

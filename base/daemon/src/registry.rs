@@ -124,6 +124,11 @@ impl Registry {
         self.replicas.to_string()
     }
 
+    /// How long background work should pause before its next request, because the registry is overloaded. Usually zero.
+    pub fn rest(&self) -> Duration {
+        self.replicas.rest()
+    }
+
     fn header(&self) -> pb::RequestHeader {
         pb::RequestHeader {
             version: PROTOCOL_VERSION,

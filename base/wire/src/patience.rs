@@ -5,16 +5,20 @@
 //! as well. The request to the slow replica stays in flight, and the first reply counts.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, Unanswered, ask_until_refused};
 use eggs_wire_core::leaders::Target;
-use parking_lot::Mutex;
 
 use crate::asker::Asker;
 
 /// How long a host whose kernel still acknowledges packets may take for a reply, a ping or a TLS handshake.
 pub const SLOW_HOST_MAX: Duration = Duration::from_secs(10);
+/// A reply that takes longer than this suggests an overloaded host. Round trips over a slow link stay below it.
+const QUICK_REPLY_MAX: Duration = Duration::from_millis(250);
+/// Background work rests this many times as long as replies are late. Dozens of loops poll, so each must be idle most of the time.
+const REST_FACTOR: u32 = 8;
 
 /// The time limits of one request.
 #[derive(Debug, Clone, Copy)]
@@ -25,26 +29,41 @@ pub struct RequestLimits {
     pub timeout: Duration,
 }
 
-/// Sends one kind of request from a daemon to a group's replicas, and adapts to how quickly they reply.
+/// Tracks how quickly replicas reply to one kind of request, and derives from that when to ask another replica.
 #[derive(Debug)]
 pub struct Patience {
     hedge_after_min: Duration,
-    reply_time: Mutex<Duration>,
+    /// The durations of the last two successful attempts. Requests race to update them, which is harmless for an estimate.
+    replies_ms: [AtomicU64; 2],
 }
 
 impl Patience {
     /// While replies are quick, another replica is asked after `hedge_after_min` of silence.
     pub fn new(hedge_after_min: Duration) -> Patience {
-        Patience { hedge_after_min, reply_time: Mutex::default() }
+        Patience { hedge_after_min, replies_ms: Default::default() }
     }
 
-    /// How long the last successful attempt took. Loops that poll should pause at least this long.
-    pub fn reply_time(&self) -> Duration {
-        *self.reply_time.lock()
+    /// Records the duration of a successful attempt.
+    pub fn note_reply(&self, took: Duration) {
+        let [last, previous] = &self.replies_ms;
+        let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        previous.store(last.swap(took_ms, Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    /// Only late replies raise the delay. Silence does not, so a dead host cannot slow down failover.
-    fn hedge_after(&self, timeout: Duration) -> Duration {
+    /// The shorter of the last two reply times, so that a single late reply has no effect.
+    fn reply_time(&self) -> Duration {
+        let [last, previous] = self.replies_ms.each_ref().map(|ms| ms.load(Ordering::Relaxed));
+        Duration::from_millis(last.min(previous))
+    }
+
+    /// How long background work should pause between requests, to leave the CPU to users. Zero while replies are quick.
+    pub fn rest(&self) -> Duration {
+        (REST_FACTOR * self.reply_time().saturating_sub(QUICK_REPLY_MAX)).min(SLOW_HOST_MAX)
+    }
+
+    /// How long a replica may be silent before another one is asked, in a request that may take `timeout`. Only late replies raise the
+    /// delay. Silence does not, so a dead host cannot slow down failover.
+    pub fn hedge_after(&self, timeout: Duration) -> Duration {
         (2 * self.reply_time()).min(timeout / 2).max(self.hedge_after_min)
     }
 
@@ -71,7 +90,7 @@ impl Patience {
             async move {
                 let outcome = attempt.await;
                 if matches!(outcome, Outcome::Done(_) | Outcome::Passed(..)) {
-                    *self.reply_time.lock() = asker.now().saturating_sub(began);
+                    self.note_reply(asker.now().saturating_sub(began));
                 }
                 outcome
             }
@@ -88,8 +107,20 @@ mod tests {
     fn the_hedge_delay_follows_the_last_reply_and_leaves_time_for_other_replicas() {
         let patience = Patience::new(Duration::from_secs(1));
         for (reply_ms, hedge_ms) in [(0, 1000), (400, 1000), (1500, 3000), (9000, 5000), (2, 1000)] {
-            *patience.reply_time.lock() = Duration::from_millis(reply_ms);
+            patience.note_reply(Duration::from_millis(reply_ms));
+            patience.note_reply(Duration::from_millis(reply_ms));
             assert_eq!(patience.hedge_after(Duration::from_secs(10)), Duration::from_millis(hedge_ms));
+        }
+    }
+
+    #[test]
+    fn background_work_rests_only_while_replies_are_repeatedly_late() {
+        let patience = Patience::new(Duration::from_secs(1));
+        for (reply_ms, rest_ms) in
+            [(200, 0), (200, 0), (9000, 0), (500, 2000), (9000, 2000), (9000, 10_000), (2, 0)]
+        {
+            patience.note_reply(Duration::from_millis(reply_ms));
+            assert_eq!(patience.rest(), Duration::from_millis(rest_ms));
         }
     }
 }

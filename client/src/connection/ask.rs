@@ -195,8 +195,12 @@ impl Shared {
                 };
                 tracing::trace!(%group, %address, took = ?started.elapsed(), "asked");
                 hops::tell(map, group, &address, started);
-                if matches!(outcome, Outcome::Overloaded(_)) {
-                    self.slowed.note();
+                match outcome {
+                    Outcome::Overloaded(_) => self.slowed.note(),
+                    Outcome::Done(_) if deadline.kept.is_zero() => {
+                        self.patience.note_reply(started.elapsed());
+                    }
+                    _ => {}
                 }
                 outcome
             }
@@ -206,7 +210,7 @@ impl Shared {
                 self.renew_soon(self.map_time());
             }
         };
-        let another_after = self.options.another_after.saturating_add(deadline.kept);
+        let another_after = self.patience.hedge_after(deadline.timeout).saturating_add(deadline.kept);
         let strategy = Strategy::Hedged(another_after);
         let until = self.asker.now().saturating_add(self.slowed.extend(deadline).left());
         let question = Question { target, manner: strategy, until, renewal: deadline.renewal };

@@ -14,7 +14,7 @@ use eggs_client_core::silence::Silences;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::time::ClientClock;
 use eggs_proto::{BlockServiceId, ClusterId, InodeId, Time, pb};
-use eggs_wire::{Asker, Trust, entropy};
+use eggs_wire::{Asker, Patience, Trust, entropy};
 use eggs_wire_core::ask::Link as _;
 use eggs_wire_core::lanes::Lanes;
 use eggs_wire_core::leaders::Leaders;
@@ -74,6 +74,7 @@ pub(crate) struct Shared {
     pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
     pub lanes: Mutex<Lanes>,
     pub slowed: Arc<Slowed>,
+    pub patience: Patience,
     pub awaits: tokio::sync::Semaphore,
     pub tickets: TicketCache,
     /// The areas of directories that files have borrowed into, and when they were read.
@@ -138,6 +139,7 @@ impl Shared {
     pub fn new(options: Options, cluster: ClusterId, trust: Option<Trust>, source: Option<Source>) -> Shared {
         let leaders = Leaders::new(&options.shuckle, entropy() as usize);
         Shared {
+            patience: Patience::new(options.another_after),
             options,
             cluster,
             // Before the cluster is known, in `Hello`, it is empty.

@@ -22,7 +22,7 @@ pub(crate) async fn run(context: &Context) {
     let mut newest_job = 0;
     loop {
         tokio::time::sleep(LOOK).await;
-        context.until(|map| Share::of_upkeep(map, context.boot) != Share::NONE).await;
+        context.until_next_round(|map| Share::of_upkeep(map, context.boot) != Share::NONE).await;
         let jobs = jobs::open(context, Collect);
         if let Some(newer) = jobs.iter().map(|job| job.id).max().filter(|&id| id > newest_job) {
             newest_job = newer;

@@ -134,7 +134,7 @@ impl Registry {
                 () = async {
                     news.notified().await;
                     // News come in bursts, as when the leaders of many groups change at once.
-                    let gather_for = eager(started.elapsed()).max(self.replicas.reply_time());
+                    let gather_for = eager(started.elapsed()).max(self.rest());
                     tokio::time::sleep(gather_for.min(pause)).await;
                 } => {}
                 () = stop.cancelled() => return Ok(()),

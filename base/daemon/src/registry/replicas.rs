@@ -93,9 +93,8 @@ impl Replicas {
         self.clients.lock().retain(|address, _| is_known(address));
     }
 
-    /// How long the registry took for its last reply.
-    pub(super) fn reply_time(&self) -> Duration {
-        self.patience.reply_time()
+    pub(super) fn rest(&self) -> Duration {
+        self.patience.rest()
     }
 
     fn client(&self, address: &str) -> Result<RegistryServiceClient<Channel>, AddressError> {

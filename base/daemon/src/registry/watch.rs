@@ -102,13 +102,14 @@ async fn watch_map(
                 pause = jittered(if heard { EAGER } else { RETRY });
             }
         }
+        // Polling must not take all the time of a registry that is short of CPU.
+        let rest = registry.rest().min(AT_REST);
         tokio::select! {
-            // Polling must not take all the time of a registry that is short of CPU.
-            () = tokio::time::sleep(pause.max(registry.replicas.reply_time()).min(AT_REST)) => {}
+            () = tokio::time::sleep(pause.max(rest)) => {}
             () = async {
                 refresh.notified().await;
                 // Many callers may notice the same mistake at once.
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY.max(rest)).await;
             } => {}
             () = stop.cancelled() => return,
         }
