@@ -5,7 +5,7 @@
 //! variants of an enum or all required items of a trait.
 //!
 //! `client/api.txt`, which the next release copies, has only the facts that [`crate::semver`] cannot see: the types of fields,
-//! parameters and results, bounds, handwritten trait implementations, and everything about types from our other crates.
+//! parameters and results, bounds, `Default` and handwritten trait implementations, and all about types from our other crates.
 
 mod listing;
 pub mod rustdoc;
@@ -100,7 +100,7 @@ mod tests {
     const RELEASED: &str = "
         mod types {
             #[derive(Clone)] pub struct Metadata { pub size: u64, /*metadata*/ }
-            #[non_exhaustive] pub struct Space { pub free: u64, /*space*/ }
+            #[derive(Default)] #[non_exhaustive] pub struct Space { pub free: u64, /*space*/ }
             pub enum Refusal { Busy { tries: u8, /*busy*/ }, /*refusal*/ }
             #[non_exhaustive] pub enum Role { Reader, /*role*/ }
         }
@@ -158,7 +158,7 @@ mod tests {
         let written = listed(RELEASED).beyond_semver_checks;
         let (unnamed, named): (Vec<&str>, Vec<&str>) =
             written.lines().partition(|line| line.contains("::?::"));
-        assert!(unnamed.contains(&"library::?::Unnamed: impl Send for Unnamed"), "{unnamed:?}");
+        assert!(unnamed.contains(&"library::?::Unnamed: has only 0"), "{unnamed:?}");
         let expected = [
             "library::Client::hidden: fn<T: Copy>(T) -> Unnamed",
             "library::Client::stat: async fn(&Self, impl AsRef<[u8]>) -> Option<Metadata>",
@@ -166,6 +166,7 @@ mod tests {
             "library::Observer::seen: fn(&Self)",
             "library::Refusal::Busy.tries: u8",
             "library::Space.free: u64",
+            "library::Space: impl Default for Space",
         ];
         assert_eq!(named, expected);
     }

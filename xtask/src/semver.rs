@@ -7,6 +7,7 @@
 mod baseline;
 mod promise;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -21,6 +22,8 @@ use crate::steps::{Steps, cargo_has};
 
 /// The exit code of cargo-semver-checks if it found a breaking change.
 const FOUND_BREAKS: i32 = 100;
+/// Breaking changes that were released before this check existed.
+const KNOWN_BREAKS: &str = include_str!("semver/known-breaks.txt");
 
 #[derive(Debug, Args)]
 pub struct Semver {
@@ -56,26 +59,30 @@ pub fn check(release: &Release) -> Result<()> {
         let mut old = rustdoc::read(&rustdoc::file(&released, promise.package))?;
         let mut new = rustdoc::read(&rustdoc::file(&current, promise.package))?;
         promise.annotate(&mut old, &mut new);
-        let mut breaks = compare(&old, &new).context(promise.package)?;
-        breaks.retain(|found| !promise::is_accepted(&release.name, promise.package, found));
-        eprintln!("{} {}: {} breaking changes", promise.package, release.name, breaks.len());
-        for found in &breaks {
-            eprintln!("  {}: {}", found.lint, found.message);
+        let found = compare(&old, &new).context(promise.package)?;
+        let prefix = format!("{} {} ", release.name, promise.package);
+        let known: BTreeSet<String> =
+            KNOWN_BREAKS.lines().filter_map(|line| Some(line.strip_prefix(&prefix)?.to_owned())).collect();
+        let problems = problems(&found, &known);
+        eprintln!("{prefix}has {} known findings and {} problems", known.len(), problems.len());
+        for problem in &problems {
+            eprintln!("  {problem}");
         }
-        count += breaks.len();
+        count += problems.len();
     }
-    ensure!(count == 0, "{count} changes break programs written for {}", release.name);
+    ensure!(count == 0, "the comparison with {} found {count} problems", release.name);
     Ok(())
 }
 
-/// One finding of cargo-semver-checks.
-#[derive(Debug, PartialEq)]
-struct Break {
-    lint: String,
-    message: String,
+/// Returns the new findings, and the known ones that no longer occur.
+fn problems(found: &BTreeSet<String>, known: &BTreeSet<String>) -> Vec<String> {
+    let new = found.difference(known).cloned();
+    let fixed = known.difference(found).map(|line| format!("remove from known-breaks.txt: {line}"));
+    new.chain(fixed).collect()
 }
 
-fn compare(old: &Value, new: &Value) -> Result<Vec<Break>> {
+/// Runs cargo-semver-checks, and returns its findings as `LINT: MESSAGE`.
+fn compare(old: &Value, new: &Value) -> Result<BTreeSet<String>> {
     let folder = tempfile::tempdir()?;
     let (old_file, new_file) = (Path::new("old.json"), Path::new("new.json"));
     fs::write(folder.path().join(old_file), serde_json::to_vec(old)?)?;
@@ -98,8 +105,8 @@ fn compare(old: &Value, new: &Value) -> Result<Vec<Break>> {
 }
 
 /// Extracts the failures from the tool's report. It has no machine-readable output.
-fn parse_report(report: &str) -> Vec<Break> {
-    let mut breaks = Vec::new();
+fn parse_report(report: &str) -> BTreeSet<String> {
+    let mut breaks = BTreeSet::new();
     for section in report.split("\n--- ") {
         let Some((lint, body)) = section.strip_prefix("failure ").and_then(|rest| rest.split_once(':'))
         else {
@@ -107,9 +114,16 @@ fn parse_report(report: &str) -> Vec<Break> {
         };
         let findings = body.split_once("Failed in:\n").map_or(body, |(_, findings)| findings);
         let messages = findings.lines().map(str::trim).filter(|line| !line.is_empty());
-        breaks.extend(messages.map(|message| Break { lint: lint.to_owned(), message: message.to_owned() }));
+        breaks.extend(messages.map(|message| format!("{lint}: {}", without_locations(message))));
     }
     breaks
+}
+
+/// Removes phrases like `, previously in file src/lib.rs:12`, so that a finding stays the same when code moves.
+fn without_locations(message: &str) -> String {
+    let is_location = |word: &str| word.contains(".rs:") || ["in", "file", "previously"].contains(&word);
+    let words = message.split_whitespace().filter(|word| !is_location(word));
+    words.map(|word| word.trim_end_matches(',')).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -134,10 +148,14 @@ Failed in:
 Failed in:
   Kind::Full moved from position 1 to 2, in kind.rs:1
 ";
-        let lost = |name| Break {
-            lint: "derive_trait_impl_removed".to_owned(),
-            message: format!("type EdgeRow no longer derives {name}, in eggs.v1.rs:1"),
-        };
-        assert_eq!(parse_report(report), [lost("Eq"), lost("Hash")]);
+        let lost = |name| format!("derive_trait_impl_removed: type EdgeRow no longer derives {name}");
+        assert_eq!(parse_report(report), BTreeSet::from([lost("Eq"), lost("Hash")]));
+    }
+
+    #[test]
+    fn findings_must_match_the_known_ones_exactly() {
+        let found = BTreeSet::from(["new", "old"].map(String::from));
+        let known = BTreeSet::from(["fixed", "old"].map(String::from));
+        assert_eq!(problems(&found, &known), ["new", "remove from known-breaks.txt: fixed"]);
     }
 }

@@ -23,6 +23,9 @@ pub const LEFT_OUT: [&str; 5] = [
 /// Traits that the compiler implements, and that programs do not ask for.
 const UNINTERESTING: [&str; 6] =
     ["Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"];
+/// The traits whose loss cargo-semver-checks reports. It does not know others of the standard library, not even `Default`.
+const COMPARED_BY_SEMVER_CHECKS: [&str; 11] =
+    ["Clone", "Copy", "Debug", "Eq", "Hash", "Ord", "PartialEq", "PartialOrd", "Send", "Sync", "Unpin"];
 
 /// An item, with the JSON of its crate.
 #[derive(Clone, Copy)]
@@ -246,12 +249,11 @@ impl<'a> Listing<'a> {
         if !named.all(|name| !name.starts_with("eggs_") || self.defined.contains_key(&name)) {
             return;
         }
-        // cargo-semver-checks compares derived traits and auto traits, but not their bounds.
+        // cargo-semver-checks ignores handwritten implementations, and the bounds of generic ones.
         let is_derived = list(&block.json["attrs"]).iter().any(|name| name == "automatically_derived");
-        let defined_at = definition(block.krate, &inner["trait"]["id"]).unwrap_or_default();
-        let is_built_in = defined_at.starts_with("core::") && inner["trait"]["args"].is_null();
+        let is_compared = COMPARED_BY_SEMVER_CHECKS.contains(&text(&inner["trait"]["path"]));
         let is_generic = !list(&inner["generics"]["params"]).is_empty();
-        if (is_derived || inner["is_synthetic"] == true) && is_built_in && !is_generic {
+        if (is_derived || inner["is_synthetic"] == true) && is_compared && !is_generic {
             self.add_shape(path, block, line);
         } else {
             self.lines.insert(line);

@@ -162,19 +162,29 @@ impl Build {
         Ok(Build { metadata, artifacts })
     }
 
-    /// Returns the library of a package, or `None` if this build does not contain it.
-    fn artifact(&self, id: &str) -> Result<Option<&Artifact>> {
-        match self.artifacts.get(id).map(Vec::as_slice) {
-            None => Ok(None),
-            Some([artifact]) => Ok(Some(artifact)),
-            Some(_) => bail!("{id} is built twice, and cargo does not say which copy is for build scripts"),
+    /// Returns the copy of a dependency that `user` was compiled against, or `None` if this build does not contain the dependency.
+    fn dependency(&self, id: &str, user: &Artifact) -> Result<Option<&Artifact>> {
+        let copies = self.artifacts.get(id).map_or(&[][..], Vec::as_slice);
+        if copies.len() < 2 {
+            return Ok(copies.first());
         }
+        // Build scripts have their own copy, and cargo does not say which one it is. rustc lists the right one as `NAME-HASH`.
+        let mut rustc = Command::new("rustc");
+        let linked = output(rustc.env("RUSTC_BOOTSTRAP", "1").arg("-Zls=root").arg(user.library()?))?;
+        for copy in copies {
+            let stem = copy.library()?.file_stem().unwrap_or_default().to_string_lossy();
+            if linked.split_whitespace().any(|word| stem.strip_prefix("lib") == Some(word)) {
+                return Ok(Some(copy));
+            }
+        }
+        bail!("{id} is built twice, and rustc lists neither copy for {}", user.target.name)
     }
 
     fn document(&self, name: &str, items: Items, folder: &Path) -> Result<()> {
         let package = self.metadata.packages.iter().find(|package| package.name == name);
         let package = package.with_context(|| format!("there is no package {name}"))?;
-        let artifact = self.artifact(&package.id)?.with_context(|| format!("{name} has no library"))?;
+        let artifact = self.artifacts.get(&package.id).and_then(|copies| copies.first());
+        let artifact = artifact.with_context(|| format!("{name} has no library"))?;
         // Cargo rewrites the library after any change of its sources or dependencies.
         let built_at = fs::metadata(artifact.library()?)?.modified()?;
         let json = file(folder, name);
@@ -192,20 +202,20 @@ impl Build {
         rustdoc.args(["--crate-version", &package.version, "--edition", &artifact.target.edition]);
         rustdoc.args(artifact.features.iter().map(|feature| format!("--cfg=feature=\"{feature}\"")));
         rustdoc.arg(format!("-Ldependency={}", binary("debug", "deps")?.display()));
-        rustdoc.args(self.extern_flags(package)?);
+        rustdoc.args(self.extern_flags(package, artifact)?);
         rustdoc.env("CARGO_PKG_NAME", name).env("CARGO_PKG_VERSION", &package.version);
         rustdoc.env("CARGO_MANIFEST_DIR", package.manifest_path.with_file_name(""));
         run(rustdoc)?;
         Ok(fs::rename(file(unfinished.path(), name), json)?)
     }
 
-    fn extern_flags(&self, package: &Package) -> Result<Vec<String>> {
+    fn extern_flags(&self, package: &Package, user: &Artifact) -> Result<Vec<String>> {
         let node = self.metadata.resolve.nodes.iter().find(|node| node.id == package.id);
         let node = node.with_context(|| format!("cargo metadata did not resolve {}", package.name))?;
         let mut flags = Vec::new();
         for dependency in &node.deps {
             let is_normal = dependency.dep_kinds.iter().any(|used| used.kind.is_none());
-            if is_normal && let Some(artifact) = self.artifact(&dependency.pkg)? {
+            if is_normal && let Some(artifact) = self.dependency(&dependency.pkg, user)? {
                 flags.push(format!("--extern={}={}", dependency.name, artifact.library()?.display()));
             }
         }

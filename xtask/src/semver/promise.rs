@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::Break;
 use crate::api::{LEFT_OUT, OFFERED};
 
 const PROTO: &str = "eggs-proto";
@@ -47,39 +46,6 @@ const INTERNAL_AFTER_0_3_0: [&str; 32] = [
     "eggs-wire",
     "eggs-wire-core",
 ];
-
-/// A released breaking change that cannot be undone, because programs written for a later release rely on it.
-struct Accepted {
-    /// The releases whose programs it breaks.
-    releases: &'static [&'static str],
-    package: &'static str,
-    lint: &'static str,
-    /// How the tool's messages begin.
-    messages: &'static [&'static str],
-}
-
-const ACCEPTED: &[Accepted] = &[
-    // These messages gained lists in 0.4.0, and a list cannot be `Copy`.
-    Accepted {
-        releases: &["0.2.0", "0.3.0"],
-        package: PROTO,
-        lint: "derive_trait_impl_removed",
-        messages: &[
-            "type FinishArea no longer derives Copy,",
-            "type RaiseEpoch no longer derives Copy,",
-            "type Receipt no longer derives Copy,",
-        ],
-    },
-];
-
-pub fn is_accepted(release: &str, package: &str, found: &Break) -> bool {
-    ACCEPTED.iter().any(|accepted| {
-        accepted.releases.contains(&release)
-            && accepted.package == package
-            && accepted.lint == found.lint
-            && accepted.messages.iter().any(|start| found.message.starts_with(start))
-    })
-}
 
 /// The part of one library that a release promised.
 #[derive(Debug, Clone, Copy)]
