@@ -40,6 +40,7 @@ mod snapshots;
 mod sparse;
 mod spread;
 mod starting;
+mod starved;
 mod steps;
 mod supervised;
 mod totals;

@@ -32,6 +32,8 @@ struct Fake {
     /// The addresses of the shuckles in the map.
     stores: Arc<Mutex<Vec<String>>>,
     is_closed: Arc<AtomicBool>,
+    /// How long each reply is held back.
+    delay: Arc<Mutex<Duration>>,
 }
 
 impl Fake {
@@ -94,6 +96,8 @@ impl RegistryService for Fake {
             }
             _ => Answer::Registered(pb::Registered::default()),
         };
+        let delay = *self.delay.lock().unwrap();
+        tokio::time::sleep(delay).await;
         Ok(Response::new(pb::RegistryReply { header: None, result: Some(result) }))
     }
 }
@@ -127,6 +131,7 @@ async fn start_of(cluster: ClusterId, address: SocketAddr, stop: &CancellationTo
         address: address.clone(),
         stores: Arc::default(),
         is_closed: Arc::default(),
+        delay: Arc::default(),
     };
     let router = server::grpc(RegistryServiceServer::new(fake.clone()));
     tokio::spawn(server::serve(listener, router, stop.clone()));
@@ -366,5 +371,18 @@ async fn a_stop_does_not_wait_for_silent_replicas() {
     tokio::time::timeout(PATIENCE, beating).await.unwrap().unwrap().unwrap();
     let last = silent.pop().unwrap().into_std().unwrap();
     assert!(last.accept().is_err(), "the round went on to its end");
+    stop.cancel();
+}
+
+#[tokio::test]
+async fn a_slow_leader_gets_one_request_and_time_to_reply() {
+    let stop = CancellationToken::new();
+    let (address, fake) = start_anywhere(&stop).await;
+    fake.registrations.store(2, Ordering::SeqCst);
+    let registry = Registry::join(&address, Some(fake.secret.clone()), None, &stop).await.unwrap();
+    // This is longer than the delay after which other replicas are asked.
+    *fake.delay.lock().unwrap() = Duration::from_millis(1500);
+    registry.call(report()).await.unwrap();
+    assert_eq!(fake.registrations.load(Ordering::SeqCst), 3);
     stop.cancel();
 }
