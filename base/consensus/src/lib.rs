@@ -37,7 +37,7 @@
 //!   dropped (messages to peers), or not read from its stream (messages from peers).
 //! - **CS-5** A store whose groups have no other members sleeps until it gets a request, once its state is
 //!   written. In other stores, a thread that was stalled skips the ticks it missed.
-//!   For a while after an election, it also skips those at which the runtime that carries its messages is behind.
+//!   For a while after an election or a late heartbeat, it also skips those at which the runtime that carries its messages is behind.
 //! - **CS-6** Log and snapshots are read from the kernel's cache only if everything that was written can still
 //!   be read back: same boot, same mount, and no write, sync or read that failed since.
 //! - **CS-7** Files are put aside only if they are damaged or, in the case of the state, cannot be read. They

@@ -9,7 +9,7 @@
 //! - **CL-10** Every retry of a write carries the same session and sequence. A new sequence is used only
 //!   after the answer to the one before.
 //! - **CL-11** In a round of a search, no replica is asked twice unless it answered that it is busy, or is now asked to
-//!   pass the request on. If daemons ask, a replica that others name as the leader is asked again, at most [`search::NAMED_AGAIN_MAX`] times in a
+//!   pass the request on. If replicas are asked one by one, a replica that others name as the leader is asked again, at most [`search::NAMED_AGAIN_MAX`] times in a
 //!   round. Hints lead to at most [`search::STRANGERS_MAX`] addresses that the map does not name. Between rounds
 //!   there is a pause.
 //! - **CL-12** While a host that was asked is silent, the other replicas are asked. So a host that is away
