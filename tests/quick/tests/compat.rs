@@ -9,7 +9,6 @@ mod since_0_5_0;
 mod stored;
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 
 use eggs_tests::{
     Ctl, TOO_LONG, Up, checkout, default_disks, remove_folder, reserve_port, runtime, scratch,
@@ -36,9 +35,6 @@ fn assert_as_stored(release: &str, name: &str, up: &Up, ctl: &Ctl) {
 
 /// Opens a copy of a stored cluster and compares.
 fn opens_whole(release: &str, name: &str) {
-    // Each keeps a core busy. Four at once on a loaded machine starve each other until their requests time out.
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let scratch = scratch();
     let data = scratch.path().join(name);
     unpack_cluster(release, name, &data);

@@ -13,6 +13,7 @@ mod manual;
 mod past;
 mod restore;
 mod s3;
+mod three_hosts;
 mod tour;
 
 eggs_testkit::isolate_process!();

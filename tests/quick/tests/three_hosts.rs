@@ -1,8 +1,6 @@
-//! A test program of its own, so that `cargo test` runs nothing beside it. In a development build, three hosts need a third of a core.
+//! `eggsctl up --replicas 3`: restarts, kills, and a host that has lost its metadata.
 
 use eggs_tests::{TOO_LONG, Up, bytes, get, remove_folder, run, scratch, until};
-
-eggs_testkit::isolate_process!();
 
 #[test]
 fn three_hosts_in_one_process() {
