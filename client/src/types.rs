@@ -16,7 +16,7 @@ pub struct Options {
     pub shuckle: Vec<String>,
     /// How long an operation is tried before the cluster counts as unreachable.
     pub timeout: Duration,
-    /// If a metadata replica is silent for this long, the others are asked too.
+    /// If a metadata replica is silent for this long, the others are asked too. The delay grows while replies are slow.
     pub another_after: Duration,
     /// The cluster secret. In an open cluster, calls that change the cluster itself need it. A closed cluster accepts clients with this
     /// secret, and those with a [`Login`](crate::Login). With either, connections to other hosts are encrypted.

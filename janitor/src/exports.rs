@@ -140,22 +140,22 @@ async fn take_up(context: &Arc<Context>, tenures: &Tenures<'_>) {
     let mut look = Box::pin(own_exports_after(context, Duration::ZERO));
     loop {
         tokio::select! {
-                   Some(id) = running.next() => {
-                       ids.remove(&id);
-                   }
-                   exports = &mut look => {
-                       let pause = look_interval(context) + context.registry.rest();
-        look = Box::pin(own_exports_after(context, pause));
-                       for id in exports.into_iter().map(|export| export.id).filter(|&id| ids.insert(id)) {
-                           running.push(async move {
-                               tokio::select! {
-                                   () = tenures.hold(id, Box::pin(rounds(context, id))) => id,
-                                   () = until_removed(context, id) => id,
-                               }
-                           });
-                       }
-                   }
-               }
+            Some(id) = running.next() => {
+                ids.remove(&id);
+            }
+            exports = &mut look => {
+                let pause = look_interval(context) + context.registry.rest();
+                look = Box::pin(own_exports_after(context, pause));
+                for id in exports.into_iter().map(|export| export.id).filter(|&id| ids.insert(id)) {
+                    running.push(async move {
+                        tokio::select! {
+                            () = tenures.hold(id, Box::pin(rounds(context, id))) => id,
+                            () = until_removed(context, id) => id,
+                        }
+                    });
+                }
+            }
+        }
     }
 }
 

@@ -79,9 +79,11 @@ impl Patience {
         attempt: impl Fn(Arc<str>, bool) -> F,
     ) -> Result<T, Unanswered> {
         let now = asker.now();
+        // Even a short request must leave time for the other replicas.
+        let hedge_after = self.hedge_after(limits.timeout).min(limits.timeout / 2);
         let question = Question {
             target,
-            manner: Strategy::Hedged(self.hedge_after(limits.timeout)),
+            manner: Strategy::Hedged(hedge_after),
             until: now.saturating_add(limits.timeout),
             renewal: Duration::ZERO,
         };

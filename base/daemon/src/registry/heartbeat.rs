@@ -82,7 +82,7 @@ impl Registry {
             let began = Instant::now();
             // A report describes the present, so after a failure a new one is made.
             let op = report().await;
-            // A round waits for each replica that is silent.
+            // A round can take up to ten seconds, because it waits for a slow replica while it asks the others.
             let answer = tokio::select! {
                 answer = self.round(&op) => answer,
                 () = stop.cancelled() => return Ok(()),

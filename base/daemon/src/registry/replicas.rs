@@ -156,6 +156,8 @@ impl Replicas {
             Err(error) => return Outcome::Gone(error.to_string()),
         };
         let needs_secret = op.needs().secret;
+        // An attempt that outlasts the request is dropped, so the replica counts as silent until its reply says otherwise.
+        failures.note(timed_out(&address, SLOW_HOST_MAX));
         let reply = call(&address, client, header, op).await;
         let header = reply.as_ref().ok().and_then(|reply| reply.header);
         let error = match reply.and_then(|reply| answer_in(&address, reply)) {

@@ -386,3 +386,19 @@ async fn a_slow_leader_gets_one_request_and_time_to_reply() {
     assert_eq!(fake.registrations.load(Ordering::SeqCst), 3);
     stop.cancel();
 }
+
+#[tokio::test]
+async fn a_foreign_registry_is_not_fatal_while_the_leader_is_silent() {
+    let stop = CancellationToken::new();
+    let (own, fake) = start_anywhere(&stop).await;
+    let (foreign, _) = start_of(ClusterId([3; 16]), "127.0.0.1:0".parse().unwrap(), &stop).await;
+    let addresses = [own.clone(), foreign].concat();
+    let registry = Registry::join(&addresses, Some(fake.secret.clone()), Some(CLUSTER), &stop).await.unwrap();
+    *fake.delay.lock().unwrap() = Duration::from_secs(3600);
+    let error = registry.call(report()).await.unwrap_err();
+    assert!(
+        matches!(&error, RegistryCallError::Unreachable { address, .. } if *address == own[0]),
+        "{error}"
+    );
+    stop.cancel();
+}
