@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`schema`] (what is stored under which key), [`machine`] (commands in, answers
 //! out), `ops/` (one file per operation), [`prepare`] (what the leader chooses before it logs),
-//! [`read`], [`list`] and [`walk`] (what changes nothing), [`read_mode`] (which replica answers them, and when), [`check`] (fsck),
+//! [`read`], [`list`] and [`mod@walk`] (what changes nothing), [`read_mode`] (which replica answers them, and when), [`check`] (fsck),
 //! [`level`] (what waits until all hosts are upgraded), [`shapes`] (how the spans are spread).
 //!
 //! Invariants, cited by [`check`] and the tests. `check` looks for LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22, SH-24 and SH-29 in the rows;
@@ -187,7 +187,7 @@ mod trees;
 mod unchecked;
 pub mod uncopied;
 mod versions;
-mod walk;
+pub mod walk;
 mod xattrs;
 
 pub use admit::{Admitted, admit};

@@ -34,6 +34,11 @@ impl SledTable {
         SledTable { tree, prefix: group.to_be_bytes() }
     }
 
+    /// Continues with the same group's rows in another tree.
+    pub fn move_to(&mut self, tree: sled::Tree) {
+        self.tree = tree;
+    }
+
     /// Converts changes of this group to changes of the whole tree.
     pub fn stage(&self, batch: Batch) -> impl Iterator<Item = Change> + '_ {
         batch.changes.into_iter().map(|(key, value)| (self.key(&key), value))

@@ -77,7 +77,16 @@ impl Plan {
 
     /// Bytes that only this host has.
     pub fn staged(&self) -> u64 {
-        let parts = self.parts.iter().filter(|part| matches!(part.source.origin, Origin::Stage(_)));
+        self.bytes_from(|origin| matches!(origin, Origin::Stage(_)))
+    }
+
+    /// Returns how many bytes the plan takes from the base version.
+    pub fn unchanged(&self) -> u64 {
+        self.bytes_from(|origin| origin == Origin::Base)
+    }
+
+    fn bytes_from(&self, is_counted: impl Fn(Origin) -> bool) -> u64 {
+        let parts = self.parts.iter().filter(|part| is_counted(part.source.origin));
         parts.map(|part| part.range.end - part.range.start).sum()
     }
 
