@@ -11,7 +11,7 @@ use std::time::Instant;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 
-use self::journal::{CheckState, Journal};
+use self::journal::Journal;
 use self::plan::{Job, SoakStage, Variable, Work};
 use crate::fuzz::Fuzz;
 use crate::programs::binary;
@@ -47,8 +47,7 @@ impl Soak {
         let jobs = plan::jobs(&suite, &long)?;
         let chosen = Vec::from_iter(jobs.iter().filter(|job| self.includes(job.stage)));
 
-        let mut has_failed = false;
-        for job in chosen {
+        for &job in &chosen {
             journal.reload()?;
             if job.checks().iter().all(|check| journal.state(check).has_passed()) {
                 continue;
@@ -56,7 +55,6 @@ impl Soak {
             eprintln!("==> {}", job.stage);
             if let Err(error) = run_job(job, &suite, &mut journal) {
                 eprintln!("<== {}: FAILED: {error:#}", job.stage);
-                has_failed = true;
             }
         }
 
@@ -64,10 +62,11 @@ impl Soak {
         let checks = Vec::from_iter(jobs.iter().flat_map(Job::checks));
         eprint!("\n{}", journal.summary(&checks));
         suite.report_missing()?;
-        ensure!(!has_failed, "the soak has failed; the next run repeats only what has not passed");
-        if checks.iter().any(|check| journal.state(check) == CheckState::NotRun) {
-            eprintln!("the soak is not complete");
-        }
+        let mut required = chosen.into_iter().flat_map(Job::checks);
+        ensure!(
+            required.all(|check| journal.state(&check).has_passed()),
+            "some checks have failed or have not run; the next run repeats only those"
+        );
         Ok(())
     }
 
@@ -99,7 +98,7 @@ fn run_job(job: &Job, suite: &Suite, journal: &mut Journal) -> Result<()> {
     let began = Instant::now();
     let outcome = match &job.work {
         Work::Tests { tests, variables } => return run_tests(job, tests, variables, suite, journal),
-        Work::Seeds { workload, seeds } => run_seeds(suite.profile(), workload, seeds),
+        Work::Seeds { workload, seeds } => run_seeds(suite, workload, seeds),
         Work::Fuzz => Fuzz::all().run(),
         Work::Semver(release) => semver::check(release),
     };
@@ -131,8 +130,8 @@ fn run_tests(
     )
 }
 
-fn run_seeds(profile: Profile, workload: &str, seeds: &str) -> Result<()> {
-    let mut simulation = Command::new(profile.simulation()?);
+fn run_seeds(suite: &Suite, workload: &str, seeds: &str) -> Result<()> {
+    let mut simulation = Command::new(suite.simulation()?);
     simulation.args(["--workload", workload, "--seeds", seeds]);
     run(simulation)
 }

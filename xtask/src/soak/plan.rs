@@ -37,7 +37,10 @@ const SIZES: &[(&str, &[Variable])] = &[
     ("^planted_bugs_are_caught", &[("EGGS_TEST_STRIDE", "1")]),
     ("^without_faults_every_client", &[("EGGS_TEST_ROUNDS", "3")]),
     ("^explore::every_pair", &[("EGGS_EXPLORE", "crashes")]),
-    ("^protocol::every_", &[("EGGS_TEST_STRIDE", "1")]),
+    (
+        "^protocol::(every_|three_transactions|two_drivers)",
+        &[("EGGS_TEST_STRIDE", "1"), ("EGGS_EXPLORE", "full")],
+    ),
     ("^hosts::backups::(loaded|refusals)::|^hosts::crash::", &[("EGGS_TEST_ROUNDS", "20")]),
     ("^hosts::deep::", &[("EGGS_TEST_DEPTH", "1250")]),
     ("^hosts::durability::|^root::mount::model::", &[("EGGS_TEST_ROUNDS", "20")]),
@@ -138,7 +141,7 @@ pub fn jobs(suite: &Suite, long: &LongTests) -> Result<Vec<Job>> {
         jobs.push(tests(SoakStage::Sizes, &format!("test(/{names}/)"), variables)?);
     }
     // The ignored tests of other packages are the child processes of tests.
-    let ignored = format!("{} & package(/^eggs-(system-tests|crossdir-model)$/)", suite.ignored());
+    let ignored = format!("{} & package(eggs-system-tests)", suite.ignored());
     jobs.push(tests(SoakStage::Ignored, &ignored, SIZE_OF_IGNORED)?);
     jobs.extend(
         SEEDS.map(|(workload, seeds)| Job { stage: SoakStage::Seeds, work: Work::Seeds { workload, seeds } }),

@@ -46,9 +46,9 @@ fn problems(all: &BTreeSet<TestId>, regular: &BTreeSet<TestId>, long: &LongTests
         if !all.contains(test) {
             problems.push(format!("{LIST} lists {test}, which does not exist"));
         }
-        if GENERATED.iter().any(|word| test.to_string().contains(word)) {
-            problems.push(format!("{LIST} lists {test}, but generated tests must run in every CI run"));
-        }
+    }
+    for test in all.difference(regular).filter(|test| is_generated(test)) {
+        problems.push(format!("{test} is long or ignored, but generated tests must run in every CI run"));
     }
     let modules = BTreeSet::from_iter(all.iter().map(TestId::module));
     let covered = BTreeSet::from_iter(regular.iter().map(TestId::module));
@@ -56,6 +56,11 @@ fn problems(all: &BTreeSet<TestId>, regular: &BTreeSet<TestId>, long: &LongTests
         problems.push(format!("no test of {module} runs in every CI run"));
     }
     problems
+}
+
+fn is_generated(test: &TestId) -> bool {
+    let name = test.to_string();
+    GENERATED.iter().any(|word| name.contains(word))
 }
 
 #[cfg(test)]
@@ -76,6 +81,11 @@ mod tests {
         assert_eq!(problems_with(&["a::one"], &[]), [""; 0]);
         assert_eq!(problems_with(&["a::one", "a::two"], &[]), ["no test of p a runs in every CI run"]);
         assert_eq!(problems_with(&[], &["a::b::one"]), ["no test of p a::b runs in every CI run"]);
+    }
+
+    #[test]
+    fn a_generated_test_cannot_be_ignored() {
+        assert_eq!(problems_with(&[], &["c::random_calls"]).len(), 1);
     }
 
     #[test]

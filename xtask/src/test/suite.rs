@@ -48,11 +48,6 @@ impl Profile {
     pub fn folder(self) -> &'static str {
         if self.release { "release" } else { "debug" }
     }
-
-    /// Builds the simulation with optimisation, and returns its path.
-    pub fn simulation(self) -> Result<PathBuf> {
-        programs::simulation(self.release)
-    }
 }
 
 /// The built tests, and what this machine lacks for some of them.
@@ -98,6 +93,14 @@ impl Suite {
 
     pub fn profile(&self) -> Profile {
         self.profile
+    }
+
+    /// Returns the path of an optimised simulation. A release build has one already.
+    pub fn simulation(&self) -> Result<PathBuf> {
+        if self.profile.release {
+            return programs::binary("release", "eggs-simulation");
+        }
+        programs::simulation(false)
     }
 
     /// Returns the filter for the tests that `cargo test` runs.

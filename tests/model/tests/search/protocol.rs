@@ -31,6 +31,13 @@ fn sample(scenarios: Vec<Scenario>) -> Vec<Scenario> {
     scenarios.into_iter().step_by(stride).collect()
 }
 
+/// Runs a search that takes minutes, but only with `EGGS_EXPLORE=full`, as in the soak.
+fn at_full_size(search: fn()) {
+    if std::env::var("EGGS_EXPLORE").is_ok_and(|value| value == "full") {
+        search();
+    }
+}
+
 /// Scenarios with three transactions, also with removals. They show what two transactions cannot.
 fn chosen(crashes: u8) -> Vec<Scenario> {
     let tree = |parents: &[u8]| Scenario::new(parents, crashes);
@@ -55,6 +62,7 @@ fn chosen(crashes: u8) -> Vec<Scenario> {
 #[test]
 fn every_two_transactions_on_four_directories() {
     all_is_well("pairs", sample(Scenario::every_pair(3, 1)), &[]);
+    at_full_size(more_crashes_more_directories_three_of_any_kind);
 }
 
 #[test]
@@ -66,6 +74,7 @@ fn every_exchange_beside_another_transaction() {
 #[test]
 fn every_undelete_and_purge_beside_another_transaction() {
     all_is_well("undelete and purge", sample(Scenario::every_undelete_and_purge(3, 1)), &[]);
+    at_full_size(the_dead_with_more_crashes_and_directories_and_two_drivers);
 }
 
 #[test]
@@ -83,6 +92,7 @@ fn every_replacement_beside_another_transaction() {
 fn every_two_transactions_beside_removals_by_shards() {
     all_is_well("removals by shards", sample(Scenario::every_removal(3, 0)), &[]);
     all_is_well("removals by shards on 3 directories", sample(Scenario::every_removal(2, 1)), &[]);
+    at_full_size(removals_by_shards_with_more_crashes_and_directories_and_two_drivers);
 }
 
 /// Scenarios in which directories that transactions hold are removed by shards, and would come back elsewhere.
@@ -123,6 +133,7 @@ fn three_transactions() {
     all_is_well("chosen", chosen(1), &[]);
     all_is_well("chosen with the dead", chosen_dead(1), &[]);
     all_is_well("chosen with removals by shards", chosen_removals(1), &[]);
+    at_full_size(what_is_not_needed_is_not_needed_in_larger_scopes_either);
 }
 
 /// A replaced driver that does not know it continues beside the new one.
@@ -130,14 +141,13 @@ fn three_transactions() {
 fn two_drivers() {
     all_is_well("pairs on 3 directories, two drivers", two_at_once(Scenario::every_pair(2, 1)), &[]);
     all_is_well("exchanges, two drivers", two_at_once(Scenario::every_exchange(3, 1)), &[]);
+    at_full_size(two_drivers_on_more_directories);
 }
 
 fn two_at_once(scenarios: Vec<Scenario>) -> Vec<Scenario> {
     scenarios.into_iter().map(Scenario::lingering).collect()
 }
 
-#[test]
-#[ignore = "minutes"]
 fn more_crashes_more_directories_three_of_any_kind() {
     all_is_well("chosen, 2 crashes", chosen(2), &[]);
     all_is_well("pairs, 2 crashes", Scenario::every_pair(3, 2), &[]);
@@ -147,15 +157,11 @@ fn more_crashes_more_directories_three_of_any_kind() {
     all_is_well("exchanges on 5 directories, 2 crashes", Scenario::every_exchange(4, 2), &[]);
 }
 
-#[test]
-#[ignore = "minutes"]
 fn two_drivers_on_more_directories() {
     all_is_well("pairs, two drivers", two_at_once(Scenario::every_pair(3, 1)), &[]);
     all_is_well("chosen, two drivers", two_at_once(chosen(1)), &[]);
 }
 
-#[test]
-#[ignore = "minutes"]
 fn the_dead_with_more_crashes_and_directories_and_two_drivers() {
     all_is_well("chosen with the dead, 2 crashes", chosen_dead(2), &[]);
     all_is_well("chosen with the dead, two drivers", two_at_once(chosen_dead(1)), &[]);
@@ -165,8 +171,6 @@ fn the_dead_with_more_crashes_and_directories_and_two_drivers() {
     all_is_well("undelete and purge on 5 directories", Scenario::every_undelete_and_purge(4, 1), &[]);
 }
 
-#[test]
-#[ignore = "minutes"]
 fn removals_by_shards_with_more_crashes_and_directories_and_two_drivers() {
     all_is_well("chosen with removals, 2 crashes", chosen_removals(2), &[]);
     all_is_well("chosen with removals, two drivers", two_at_once(chosen_removals(1)), &[]);
@@ -174,9 +178,7 @@ fn removals_by_shards_with_more_crashes_and_directories_and_two_drivers() {
     all_is_well("removals by shards, two drivers", two_at_once(Scenario::every_removal(2, 1)), &[]);
 }
 
-/// The same, without the rules that [`Weakness`] calls unneeded.
-#[test]
-#[ignore = "minutes"]
+/// Larger scopes, without the rules that [`Weakness`] calls unneeded.
 fn what_is_not_needed_is_not_needed_in_larger_scopes_either() {
     for weakness in [Weakness::ClearedKeepTheirPlace, Weakness::AnyDriverFinishesSteps] {
         all_is_well("chosen, 2 crashes", chosen(2), &[weakness]);
