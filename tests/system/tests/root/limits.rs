@@ -40,8 +40,9 @@ const HOST_BYTES_MAX: u64 = {
     (connections + writes + reads + batches + received + rest) / 4 * 5
 };
 
-/// Two spans of 64 MiB with their parity (`FileWriter`), what is on its way, and the code of a development build, which has 60 MiB.
-const WRITER_BYTES_MAX: u64 = (2 * (64 + 32) + 64 + 64) * MIB;
+/// A writer fills one span of 64 MiB while it sends two others, because the cluster has two block services (ADR 0087). Each span has
+/// 32 MiB of parity. The rest is for the requests in flight, and for the code of a development build, which has 60 MiB.
+const WRITER_BYTES_MAX: u64 = (3 * (64 + 32) + 64 + 64) * MIB;
 /// 32 MiB read ahead and the 8 MiB handed out, with parity when one is late, twice while they are put together; and the program.
 const READER_BYTES_MAX: u64 = ((32 + 8) * 3 / 2 * 2 + 64) * MIB;
 
