@@ -1,6 +1,8 @@
 //! Readers make one shard hot, `doctor` names it, and its advice spreads their requests (ADR 0068).
 //!
-//! The registry reports a rate after two minutes, so this takes five or six.
+//! The registry reports a rate after two minutes, so the test of the note takes five or six.
+
+use std::collections::BTreeSet;
 
 use eggs_client::Client;
 use eggs_proto::pb;
@@ -33,13 +35,7 @@ fn note(ctl: &Ctl) -> Option<Value> {
     report["notes"].as_array()?.iter().find(|note| note["kind"] == "hot_shard").cloned()
 }
 
-#[test]
-fn doctor_names_a_hot_shard_and_its_advice_spreads_the_load() {
-    let folder = scratch();
-    let runtime = runtime();
-    let up = Up::start(&folder.path().join("data"));
-    let ctl = up.ctl();
-    let client = runtime.block_on(up.client());
+fn create_files(ctl: &Ctl, runtime: &Runtime, client: &Client) {
     // The directory is not on the shard of `/`, through which all paths lead.
     ctl.ok("mkdir --spread /home");
     ctl.ok("mkdir /home/hot");
@@ -48,6 +44,47 @@ fn doctor_names_a_hot_shard_and_its_advice_spreads_the_load() {
             .block_on(async { client.make(format!("/home/hot/{reader}")).file("read often").await })
             .unwrap();
     }
+}
+
+/// Moves each file into a directory of its own, as `doctor` advises.
+fn follow_advice(ctl: &Ctl) {
+    ctl.ok("mkdir -p --spread /home/hot");
+    for reader in 0..READERS {
+        ctl.ok(&format!("mkdir /home/hot/part-{reader}"));
+        ctl.ok(&format!("cp -r /home/hot/{reader} /home/hot/part-{reader}/file"));
+        ctl.ok(&format!("rm /home/hot/{reader}"));
+    }
+}
+
+#[test]
+fn the_advice_for_a_hot_shard_moves_its_files_to_many_shards() {
+    let folder = scratch();
+    let runtime = runtime();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let client = runtime.block_on(up.client());
+    let count_shards = |path: fn(usize) -> String| {
+        let shard = |reader| runtime.block_on(client.stat(path(reader))).unwrap().inode.shard();
+        (0..READERS).map(shard).collect::<BTreeSet<_>>().len()
+    };
+    create_files(&ctl, &runtime, &client);
+    assert_eq!(count_shards(|reader| format!("/home/hot/{reader}")), 1);
+    assert_eq!(note(&ctl), None);
+
+    follow_advice(&ctl);
+    let shards = count_shards(|reader| format!("/home/hot/part-{reader}/file"));
+    assert!(shards >= READERS / 2, "{shards} shards");
+    up.stop();
+}
+
+#[test]
+fn doctor_names_a_hot_shard_and_its_advice_spreads_the_load() {
+    let folder = scratch();
+    let runtime = runtime();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let client = runtime.block_on(up.client());
+    create_files(&ctl, &runtime, &client);
     let hot = runtime.block_on(client.stat("/home/hot")).unwrap().inode;
     assert_eq!(note(&ctl), None);
 
@@ -64,12 +101,7 @@ fn doctor_names_a_hot_shard_and_its_advice_spreads_the_load() {
     assert!(text.contains(" is hot: "), "{text}");
     drop(readers);
 
-    ctl.ok("mkdir -p --spread /home/hot");
-    for reader in 0..READERS {
-        ctl.ok(&format!("mkdir /home/hot/part-{reader}"));
-        ctl.ok(&format!("cp -r /home/hot/{reader} /home/hot/part-{reader}/file"));
-        ctl.ok(&format!("rm /home/hot/{reader}"));
-    }
+    follow_advice(&ctl);
     let readers = read(&runtime, &client, |reader| format!("/home/hot/part-{reader}/file"));
     // The note also ends when the requests do, so the test waits until the new shards report them.
     let rates = until("many shards have requests", 3 * TOO_LONG, || {
