@@ -22,7 +22,7 @@ use eggs_client::upkeep::ServedPlace;
 use eggs_daemon::BoxFuture;
 use eggs_proto::pb::change_backups::Change;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{BlockServiceId, GroupId, ShardId, Time, pb};
+use eggs_proto::{BlockServiceId, GroupId, ShardId, Time, flags, pb};
 use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
@@ -68,7 +68,7 @@ async fn keep_disks(context: &Context) {
         let map = maps.borrow_and_update().clone();
         context.backups.follow_hold(&map, context.now());
         failed_at.extend(context.backups.failing_disks().into_iter().map(|id| (id, Instant::now())));
-        failed_at.retain(|_, at| at.elapsed() < SHUNNED);
+        forget_failures(&mut failed_at, &map);
         let current = running.keys().copied().collect();
         let chosen = choose::disks(&map, &current, &failed_at.keys().copied().collect());
         for &id in chosen.difference(&current) {
@@ -87,6 +87,15 @@ async fn keep_disks(context: &Context) {
             Ok(()) = maps.changed() => {}
             () = tokio::time::sleep(INTERVAL) => {}
         }
+    }
+}
+
+/// Forgets the failures that say nothing about a disk's health: old ones, and those of disks that are offline. While a host restarts, each
+/// of its disks may fail a round. The host must get a backup again as soon as it is back.
+fn forget_failures(failed_at: &mut BTreeMap<BlockServiceId, Instant>, map: &pb::ClusterMapReply) {
+    failed_at.retain(|_, at| at.elapsed() < SHUNNED);
+    for offline in map.block_services.iter().filter(|disk| disk.flags & flags::STALE != 0) {
+        failed_at.remove(&BlockServiceId(offline.id));
     }
 }
 
@@ -164,5 +173,22 @@ async fn check_if_asked(
             Ok(())
         }
         checked => checked.map(drop),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_counts_only_against_a_disk_that_stays_online() {
+        let disk = |id, flags| pb::BlockServiceInfo { id, flags, ..Default::default() };
+        let map = pb::ClusterMapReply {
+            block_services: vec![disk(1, 0), disk(2, flags::STALE)],
+            ..Default::default()
+        };
+        let mut failed_at = BTreeMap::from([1, 2].map(|id| (BlockServiceId(id), Instant::now())));
+        forget_failures(&mut failed_at, &map);
+        assert_eq!(Vec::from_iter(failed_at.into_keys()), [BlockServiceId(1)]);
     }
 }
