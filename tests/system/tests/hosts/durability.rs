@@ -91,6 +91,13 @@ fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
     }
     // Files that were in writing when bits flipped have been looked at by nobody yet.
     mended(&daemons);
+    // The writers remove their oldest files, so a damaged file may have gone without a repair. Now only the janitor can help.
+    until("a flipped bit damages a file", TOO_LONG, || {
+        let host = *HOSTS.choose(&mut random).unwrap();
+        flip_bits(&daemons.disk(host, random.random_range(0..DISKS)), &mut random);
+        (daemons.ctl().run(["verify", "-r", "/"]).code != Some(0)).then_some(())
+    });
+    mended(&daemons);
     daemons.ctl().assert_clean();
     let acknowledged = lock(&acknowledged).clone();
     let written = written.load(Ordering::Relaxed);
