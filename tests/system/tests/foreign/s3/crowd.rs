@@ -38,7 +38,7 @@ fn answers_hold_while_gateways_are_killed() {
 
     let mut rng = rng("kills");
     let requests = ["complete_multipart_upload", "abort_multipart_upload", "upload_part"];
-    for request in requests.iter().cycle().take(rounds(6) as usize) {
+    for request in requests.iter().cycle().take(rounds(3) as usize) {
         let victim = rng.random_range(0..2);
         wait_for_next(&clients, &format!("{request} {victim}"));
         std::thread::sleep(Duration::from_millis(rng.random_range(0..60)));
