@@ -53,6 +53,7 @@ const SIZES: &[(&str, &[Variable])] = &[
         &[("EGGS_TEST_REQUESTS", "2000"), ("EGGS_TEST_ROUNDS", "20"), ("EGGS_TEST_STRIDE", "1")],
     ),
     ("s3::crowd::answers_hold", &[("EGGS_TEST_ROUNDS", "9")]),
+    ("^hosts::starved::", &[("EGGS_TEST_CORE_PARTS", "10")]),
     ("^hosts::month::", &[("EGGS_TEST_SECONDS", "300")]),
 ];
 /// The test programs that contain the tests of [`SIZES`], the ignored tests and the upgrades.

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use eggs_tests::{Up, bytes, scratch};
+use eggs_tests::{Up, bytes, scratch, sized};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The cluster gets one part in this many of a core.
-const CORE_PARTS: u32 = 10;
+/// The cluster gets one part in this many of a core. The soak sets `EGGS_TEST_CORE_PARTS=10`. A development build needs several times the
+/// CPU of a release build, so a tenth of a slow core would be too close to its limit for a test that must never fail by chance.
+const CORE_PARTS: u64 = 5;
 /// The unit of the CPU times in /proc.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -39,14 +40,15 @@ impl Drop for Throttle {
 
 fn throttle(process: u32, is_done: &AtomicBool) {
     let pid = Pid::from_raw(process.cast_signed()).expect("a process id");
+    let core_parts = u32::try_from(sized("EGGS_TEST_CORE_PARTS", CORE_PARTS)).expect("a small number");
     let mut paid_until = Instant::now();
     let mut charged = Duration::ZERO;
     while !is_done.load(Ordering::Relaxed)
         && let Some(used) = cpu_time(process)
     {
         // An idle process saves up no more than one tick.
-        paid_until = paid_until.max(Instant::now().checked_sub(CLOCK_TICK * CORE_PARTS).expect("uptime"));
-        paid_until += used.saturating_sub(charged) * CORE_PARTS;
+        paid_until = paid_until.max(Instant::now().checked_sub(CLOCK_TICK * core_parts).expect("uptime"));
+        paid_until += used.saturating_sub(charged) * core_parts;
         charged = used;
         if let Some(debt) = paid_until.checked_duration_since(Instant::now()) {
             let _ = kill_process(pid, Signal::STOP);
@@ -64,9 +66,8 @@ fn cpu_time(process: u32) -> Option<Duration> {
     Some(CLOCK_TICK * times.map(|ticks| ticks.parse::<u32>().ok()).sum::<Option<u32>>()?)
 }
 
-/// In a development build, three hosts would use more than a tenth of a core even when idle, so every reply is late.
 #[test]
-fn three_hosts_start_and_serve_on_a_tenth_of_a_core() {
+fn three_hosts_start_and_serve_on_a_fraction_of_a_core() {
     let folder = scratch();
     let data = folder.path().join("data");
     let process = Up::spawn(&data, &["--replicas", "3"]);
