@@ -18,7 +18,8 @@ bucket_numbers = itertools.count()
 
 def connect(id=None, secret=None, endpoint=None, **settings):
     """A client that sends each request once, so that no error is hidden."""
-    config = Config(**{"signature_version": "s3v4", "retries": {"total_max_attempts": 1}, **settings})
+    # A busy development build can need more than boto3's 60 seconds to create the 510 directories of the longest key.
+    config = Config(**{"signature_version": "s3v4", "retries": {"total_max_attempts": 1}, "read_timeout": 600, **settings})
     return boto3.client("s3", aws_access_key_id=id, aws_secret_access_key=secret, endpoint_url=endpoint, config=config)
 
 
