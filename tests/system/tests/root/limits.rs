@@ -43,8 +43,17 @@ const HOST_BYTES_MAX: u64 = {
 /// A writer fills one span of 64 MiB while it sends two others, because the cluster has two block services (ADR 0087). Each span has
 /// 32 MiB of parity. The rest is for the requests in flight, and for the code of a development build, which has 60 MiB.
 const WRITER_BYTES_MAX: u64 = (3 * (64 + 32) + 64 + 64) * MIB;
-/// 32 MiB read ahead and the 8 MiB handed out, with parity when one is late, twice while they are put together; and the program.
-const READER_BYTES_MAX: u64 = ((32 + 8) * 3 / 2 * 2 + 64) * MIB;
+/// The limit that `docs/internals/memory.md` states for a reader.
+const READER_BYTES_MAX: u64 = {
+    // A reader that keeps waiting widens its read-ahead to 24 MiB for each block service (ADR 0087).
+    let read_ahead = HOSTS.len() as u64 * 24 * MIB;
+    let segment_in_use = 8 * MIB;
+    // The reader fetches parity when a block is late, and holds a second copy while it decodes.
+    let buffers = (read_ahead + segment_in_use) * 3 / 2 * 2;
+    let program = 64 * MIB;
+    // The allocator returns freed pages to the kernel with a delay, so allow a quarter more.
+    (buffers + program) / 4 * 5
+};
 
 /// Daemons whose disks are all on one slow file system.
 fn on_slow_disks(root: &Path) -> (SlowDisk, Daemons) {
