@@ -47,6 +47,7 @@ impl Soak {
         let jobs = plan::jobs(&suite, &long)?;
         let chosen = Vec::from_iter(jobs.iter().filter(|job| self.includes(job.stage)));
 
+        let mut failed_jobs = 0;
         for &job in &chosen {
             journal.reload()?;
             if job.checks().iter().all(|check| journal.state(check).has_passed()) {
@@ -55,6 +56,7 @@ impl Soak {
             eprintln!("==> {}", job.stage);
             if let Err(error) = run_job(job, &suite, &mut journal) {
                 eprintln!("<== {}: FAILED: {error:#}", job.stage);
+                failed_jobs += 1;
             }
         }
 
@@ -67,6 +69,8 @@ impl Soak {
             required.all(|check| journal.state(&check).has_passed()),
             "some checks have failed or have not run; the next run repeats only those"
         );
+        // A job can fail outside its checks, for example if nextest crashes after the last test.
+        ensure!(failed_jobs == 0, "all checks have passed, but {failed_jobs} jobs ended with an error");
         Ok(())
     }
 
