@@ -90,7 +90,7 @@ async fn keep_disks(context: &Context) {
     }
 }
 
-/// Forgets the failures that say nothing about a disk's health: old ones, and those of disks that are offline. While a host restarts, each
+/// Forgets the failures that say nothing about a disk's health: old failures, and failures of offline disks. While a host restarts, each
 /// of its disks may fail a round. The host must get a backup again as soon as it is back.
 fn forget_failures(failed_at: &mut BTreeMap<BlockServiceId, Instant>, map: &pb::ClusterMapReply) {
     failed_at.retain(|_, at| at.elapsed() < SHUNNED);

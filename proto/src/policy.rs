@@ -111,7 +111,7 @@ pub fn set_share(own: &mut Policies, share: Option<bool>) {
     }
 }
 
-/// Gathers the policies that apply in a directory: its own, and those of its ancestors.
+/// Gathers the policies that apply in a directory: its own policies, and the inherited ones.
 ///
 /// Read the directory that [`Inherited::missing`] names, and pass it to [`Inherited::add`], until none is missing.
 #[derive(Debug, Clone)]

@@ -54,7 +54,7 @@ enum Command {
     Docs(docs::Docs),
     /// List the public Rust API in client/api.txt, and check that it keeps what releases have promised
     Api,
-    /// Compare the public Rust API with that of one release, or of each (needs cargo-semver-checks)
+    /// Compare the public Rust API with one release, or with all releases (needs cargo-semver-checks)
     Semver(semver::Semver),
     /// Write the Rust code of the messages after a change in proto/proto/
     Proto,

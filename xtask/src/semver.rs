@@ -1,4 +1,4 @@
-//! `cargo xtask semver [RELEASE]`: compares the public Rust API with that of a release, using cargo-semver-checks.
+//! `cargo xtask semver [RELEASE]`: compares the public Rust API with a release, using cargo-semver-checks.
 //!
 //! The tool reads rustdoc's JSON of both versions. [`baseline`] builds a release's JSON once, and [`promise`] states what each release
 //! promised and annotates the JSON accordingly. The tool does not compare types or follow re-exports into other crates, so
@@ -84,11 +84,12 @@ fn problems(found: &BTreeSet<String>, known: &BTreeSet<String>) -> Vec<String> {
 /// Runs cargo-semver-checks, and returns its findings as `LINT: MESSAGE`.
 fn compare(old: &Value, new: &Value) -> Result<BTreeSet<String>> {
     let folder = tempfile::tempdir()?;
-    let (old_file, new_file) = (Path::new("old.json"), Path::new("new.json"));
+    let old_file = Path::new("old.json");
+    let new_file = Path::new("new.json");
     fs::write(folder.path().join(old_file), serde_json::to_vec(old)?)?;
     fs::write(folder.path().join(new_file), serde_json::to_vec(new)?)?;
     let mut tool = Command::new("cargo-semver-checks");
-    // By their numbers, 0.4 and 0.5 could be incompatible. We promise that they are not.
+    // Semver lets 0.5 break programs written for 0.4. We promise more, so compare each release as a minor version.
     tool.args(["semver-checks", "--release-type=minor", "--color=never"]).current_dir(&folder);
     tool.arg("--baseline-rustdoc").arg(old_file).arg("--current-rustdoc").arg(new_file);
     let output = tool.output().context("cannot run cargo-semver-checks")?;

@@ -35,7 +35,7 @@ use crate::secret::Secret;
 const ROUND: RequestLimits = RequestLimits { retry_for: Duration::ZERO, timeout: SLOW_HOST_MAX };
 /// A call is repeated for long enough to outlast an election.
 const CALL: RequestLimits = RequestLimits { retry_for: Duration::from_secs(3), ..ROUND };
-/// For checks, such as that of a purge, for which the registry asks shards.
+/// Limits for requests that make the registry query shards, such as the check before a purge.
 const CHECK: RequestLimits = RequestLimits { retry_for: SLOW_HOST_MAX, ..ROUND };
 
 /// Whether the registry may read whole trees, or the way to a directory, for its answer.

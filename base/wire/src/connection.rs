@@ -106,7 +106,8 @@ fn channel(
         .http2_keep_alive_interval(interval)
         .keep_alive_timeout(timeout)
         .keep_alive_while_idle(purpose.pings_idle);
-    let (trust, shown) = (trust.cloned(), trust.cloned());
+    let trust = trust.cloned();
+    let channel_trust = trust.clone();
     let silence = Silence::default();
     let traffic = Arc::default();
     let counted = Arc::clone(&traffic);
@@ -128,7 +129,7 @@ fn channel(
             Ok::<_, io::Error>(TokioIo::new(Counted { stream, traffic }))
         }
     });
-    Ok(Channel::new(move || endpoint.connect_with_connector_lazy(connector.clone()), shown, traffic))
+    Ok(Channel::new(move || endpoint.connect_with_connector_lazy(connector.clone()), channel_trust, traffic))
 }
 
 /// When a try to connect got no answer.

@@ -88,7 +88,8 @@ impl Patience {
             renewal: Duration::ZERO,
         };
         let timed = |address, pass_on| {
-            let (began, attempt) = (asker.now(), attempt(address, pass_on));
+            let began = asker.now();
+            let attempt = attempt(address, pass_on);
             async move {
                 let outcome = attempt.await;
                 if matches!(outcome, Outcome::Done(_) | Outcome::Passed(..)) {

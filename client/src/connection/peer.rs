@@ -69,7 +69,7 @@ impl Peer {
         Peer { meta: self.large_writes.clone(), ..self }
     }
 
-    /// The same daemon, with its metadata sent over a connection that tolerates a slow host.
+    /// Returns a handle to this daemon that sends metadata requests over a connection that tolerates a slow host.
     pub fn for_overdue_request(self) -> Peer {
         Peer { meta: self.slow_meta.clone(), shard_calls: self.slow_shard_calls.clone(), ..self }
     }

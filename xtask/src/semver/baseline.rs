@@ -56,7 +56,7 @@ fn unpack(release: &Release, source: &Path) -> Result<()> {
     git(&["archive", "--output", &archive.to_string_lossy(), &release.commit])
         .with_context(|| format!("cannot get the sources of {}: is this clone shallow?", release.name))?;
     let mut tar = Command::new("tar");
-    // With `-m` all files are newer than the previous release's build, so cargo cannot mistake that build for this release's.
+    // The option `-m` makes all files newer than the previous release's build, so cargo cannot mistake that build for this release's.
     tar.arg("-xmf").arg(archive).current_dir(source);
     run(tar)?;
 

@@ -1,4 +1,4 @@
-//! What each release promised to Rust programs.
+//! The API that each release promised to Rust programs.
 //!
 //! cargo-semver-checks has no option to select items, but it respects `#[doc(hidden)]` and `#[non_exhaustive]`. This module sets and
 //! removes those attributes in rustdoc's JSON, so that the tool checks exactly what was promised.

@@ -11,7 +11,7 @@ use crate::old::{self, Release};
 use crate::test::listing::TestId;
 use crate::test::{LongTests, Suite, UPGRADES};
 
-/// Seeds of the simulation, besides those of its tests. Loans can lose data, so they get the most.
+/// Simulation seeds that the regular tests do not run. A bug in loans can lose data, so that workload gets many seeds.
 const SEEDS: [(&str, &str); 14] = [
     ("names", "9..25"),
     ("loans", "9..35"),

@@ -55,7 +55,8 @@ fn answers_hold_while_gateways_are_killed() {
     println!("{}", clients.said().lines().last().unwrap());
     cluster.ctl.assert_clean();
 
-    // What a killed gateway was writing expires after an hour, and shards look for that once a minute.
+    // What a killed gateway was writing expires after an hour, and shards look for that once a minute. After a restart with a later
+    // time, nothing expires for `clock::SETTLING`, so the wait below takes five minutes.
     drop(gateways);
     let Cluster { up, folder, .. } = cluster;
     up.stop();
