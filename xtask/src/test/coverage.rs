@@ -26,6 +26,7 @@ const GENERATED: &[&str] = &[
     "::crowd::answers_hold",
     "hosts::durability::",
     "root::settings::",
+    "totals_and_differences_are_exact",
 ];
 
 /// `regular` is the filter for the tests of every CI run.
