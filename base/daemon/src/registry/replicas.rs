@@ -162,6 +162,7 @@ impl Replicas {
         let header = reply.as_ref().ok().and_then(|reply| reply.header);
         let error = match reply.and_then(|reply| answer_in(&address, reply)) {
             Ok(answer) if self.is_foreign(&answer) => {
+                failures.forget(&address);
                 return Outcome::Hopeless(Ok((address.to_string(), answer)), "of another cluster".to_owned());
             }
             Ok(answer) => {
@@ -237,6 +238,10 @@ impl Failures {
         let mut failures = self.0.lock();
         failures.retain(|other| other.address() != error.address());
         failures.push(error);
+    }
+
+    fn forget(&self, address: &str) {
+        self.0.lock().retain(|error| error.address() != address);
     }
 
     /// The error that says most.
