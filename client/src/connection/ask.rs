@@ -181,6 +181,7 @@ impl Shared {
         let is_registry = group == GroupId::SHUCKLE;
         let known = if is_registry { self.map_at_hand() } else { self.map() };
         let map = &*known;
+        let patience = if group.shard().is_some() { &self.shard_patience } else { &self.other_patience };
         let began = self.asker.now();
         let attempt = |address: Arc<str>, pass_on| {
             // Short pings detect a frozen host quickly, but would close every connection to a host that is short of CPU.
@@ -198,7 +199,7 @@ impl Shared {
                 match outcome {
                     Outcome::Overloaded(_) => self.slowed.note(),
                     Outcome::Done(_) if deadline.kept.is_zero() => {
-                        self.patience.note_reply(started.elapsed());
+                        patience.note_reply(started.elapsed());
                     }
                     _ => {}
                 }
@@ -210,7 +211,7 @@ impl Shared {
                 self.renew_soon(self.map_time());
             }
         };
-        let another_after = self.patience.hedge_after(deadline.timeout).saturating_add(deadline.kept);
+        let another_after = patience.hedge_after(deadline.timeout).saturating_add(deadline.kept);
         let strategy = Strategy::Hedged(another_after);
         let until = self.asker.now().saturating_add(self.slowed.extend(deadline).left());
         let question = Question { target, manner: strategy, until, renewal: deadline.renewal };

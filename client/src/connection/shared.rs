@@ -74,7 +74,10 @@ pub(crate) struct Shared {
     pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
     pub lanes: Mutex<Lanes>,
     pub slowed: Arc<Slowed>,
-    pub patience: Patience,
+    /// Reply times of shards.
+    pub shard_patience: Patience,
+    /// Reply times of the coordinator and the registry. Their requests can be long, which must not delay the failover of a shard.
+    pub other_patience: Patience,
     pub awaits: tokio::sync::Semaphore,
     pub tickets: TicketCache,
     /// The areas of directories that files have borrowed into, and when they were read.
@@ -139,7 +142,8 @@ impl Shared {
     pub fn new(options: Options, cluster: ClusterId, trust: Option<Trust>, source: Option<Source>) -> Shared {
         let leaders = Leaders::new(&options.shuckle, entropy() as usize);
         Shared {
-            patience: Patience::new(options.another_after),
+            shard_patience: Patience::new(options.another_after),
+            other_patience: Patience::new(options.another_after),
             options,
             cluster,
             // Before the cluster is known, in `Hello`, it is empty.
