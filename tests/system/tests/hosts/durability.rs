@@ -95,7 +95,9 @@ fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
     until("a flipped bit damages a file", TOO_LONG, || {
         let host = *HOSTS.choose(&mut random).unwrap();
         flip_bits(&daemons.disk(host, random.random_range(0..DISKS)), &mut random);
-        (daemons.ctl().run(["verify", "-r", "/"]).code != Some(0)).then_some(())
+        let verified = daemons.ctl().run(["verify", "-r", "/", "--json"]);
+        let report: serde_json::Value = serde_json::from_slice(&verified.stdout).ok()?;
+        (report["files_wrong"].as_u64()? > 0).then_some(())
     });
     mended(&daemons);
     daemons.ctl().assert_clean();
