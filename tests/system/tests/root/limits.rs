@@ -43,7 +43,7 @@ const HOST_BYTES_MAX: u64 = {
 /// A writer fills one span of 64 MiB while it sends two others, because the cluster has two block services (ADR 0087). Each span has
 /// 32 MiB of parity. The rest is for the requests in flight, and for the code of a development build, which has 60 MiB.
 const WRITER_BYTES_MAX: u64 = (3 * (64 + 32) + 64 + 64) * MIB;
-/// The limit that `docs/internals/memory.md` states for a reader.
+/// A reader's buffers as `docs/internals/memory.md` states them, plus the program and the allocator's overhead.
 const READER_BYTES_MAX: u64 = {
     // A reader that keeps waiting widens its read-ahead to 24 MiB for each block service (ADR 0087).
     let read_ahead = HOSTS.len() as u64 * 24 * MIB;
