@@ -12,6 +12,7 @@ use eggs_client::{
 };
 use eggs_report::view::is_closed;
 use eggs_trees::{ClusterPath, Event, Trees};
+use tokio::net::TcpStream;
 
 use crate::cache::PeerArgs;
 use crate::failure::{Failure, Outcome, was_denied};
@@ -202,19 +203,22 @@ impl Context {
         match tokio::time::timeout(first_word, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
-                self.out.remark(Self::waiting_message(shuckle, timeout));
+                self.out.remark(Self::waiting_message(shuckle, timeout).await);
                 connecting.await
             }
         }
     }
 
     /// Said when there is no answer yet.
-    fn waiting_message(shuckle: &[String], timeout: Duration) -> String {
+    async fn waiting_message(shuckle: &[String], timeout: Duration) -> String {
         let here =
             |address: &String| ["127.", "localhost:", "[::1]:"].iter().any(|here| address.starts_with(here));
-        let advice = match shuckle.iter().all(here) {
-            true => "; is it running? `eggsctl up` starts one",
-            false => "",
+        let advice = if !shuckle.iter().all(here) {
+            ""
+        } else if is_any_listening(shuckle).await {
+            "; the port is open, so it may be busy or still starting"
+        } else {
+            "; is it running? `eggsctl up` starts one"
         };
         let (shuckle, seconds) = (shuckle.join(", "), timeout.as_secs_f64());
         format!("no cluster answers at {shuckle} yet, trying for {seconds} s{advice}")
@@ -276,6 +280,20 @@ pub fn own_entry<'a>(client: &'a Client, path: &ClusterPath) -> NewEntry<'a> {
     client.make(path).owner(own.uid, own.gid).inherit()
 }
 
+/// Returns whether a process listens at one of these local addresses.
+async fn is_any_listening(addresses: &[String]) -> bool {
+    /// The local kernel refuses a closed port immediately. A connection takes longer only if the listener's queue is full.
+    const REFUSAL_MAX: Duration = Duration::from_millis(100);
+
+    for address in addresses {
+        let connected = tokio::time::timeout(REFUSAL_MAX, TcpStream::connect(address)).await;
+        if !matches!(connected, Ok(Err(_))) {
+            return true;
+        }
+    }
+    false
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -300,5 +318,18 @@ mod tests {
         assert_eq!(gone.exit_code(), 3);
         let line = gone.line("ls").unwrap();
         assert!(line.contains("127.0.0.1:5000") && line.contains("2.0 s"), "{line}");
+    }
+
+    #[tokio::test]
+    async fn starting_a_cluster_is_suggested_only_if_the_port_is_closed() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let addresses = [socket.local_addr().unwrap().to_string()];
+        let message = Context::waiting_message(&addresses, Duration::from_secs(30)).await;
+        assert!(message.ends_with("`eggsctl up` starts one"), "{message}");
+
+        let _listener = socket.listen(1).unwrap();
+        let message = Context::waiting_message(&addresses, Duration::from_secs(30)).await;
+        assert!(message.ends_with("it may be busy or still starting"), "{message}");
     }
 }
