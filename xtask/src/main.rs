@@ -40,7 +40,7 @@ enum Command {
     Ci(ci::Ci),
     /// Build the programs and run all tests that this machine can run (without cargo-nextest, the quick ones)
     Test(test::Test),
-    /// The long runs: more seeds, fuzzing, tests at their full sizes, long tests, upgrades from each release
+    /// The long runs: long and ignored tests, full sizes, upgrades from each release, more seeds, fuzzing and the API check
     Soak(soak::Soak),
     /// Run the simulation: --seed N replays, --seeds A..B looks for trouble, --bug NAME plants some
     Sim(programs::Sim),

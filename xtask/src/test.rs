@@ -30,7 +30,7 @@ pub struct Test {
     /// Leave out what `cargo test` runs
     #[arg(long, group = "selection")]
     without_quick: bool,
-    /// Only this slice of the long tests
+    /// Only this slice of the long tests, from 1 to 15
     #[arg(long, value_name = "NUMBER", group = "selection")]
     slice: Option<Slice>,
     /// Only the last slice: the rolling upgrade from the last release, whose programs are built once
@@ -39,7 +39,7 @@ pub struct Test {
     /// Only the tests with this in their names. They fail if this machine lacks what they need
     #[arg(group = "selection")]
     name: Option<String>,
-    /// Also the ignored tests, which otherwise run only in the soak
+    /// Also the ignored system tests, which otherwise run only in the soak
     #[arg(long, requires = "name")]
     ignored: bool,
     /// Options for cargo-nextest, such as --no-capture
