@@ -158,12 +158,13 @@ fn a_silent_writer_is_kept() {
     let client = runtime.block_on(cluster.client());
     let mut silent = runtime.block_on(client.create("/silent", &CreateOptions::default())).unwrap();
     runtime.block_on(silent.write(&bytes(3 << 20 | 1, 1))).unwrap();
-    let deadline = || runtime.block_on(in_writing(&client))[0].deadline;
-    let first = deadline();
+    let deadline = || Duration::from_nanos(runtime.block_on(in_writing(&client))[0].deadline);
+    // Spans that are still being stored extend the deadline by a few seconds. Only the keepalive extends it by minutes.
+    let extended = deadline() + KEEP_AFTER / 2;
     until("its deadline is pushed out", KEEP_AFTER + LIMIT, || {
         // Not in a hurry.
         std::thread::sleep(Duration::from_secs(1));
-        (deadline() > first).then_some(())
+        (deadline() > extended).then_some(())
     });
     runtime.block_on(silent.finish()).unwrap();
 }
