@@ -53,6 +53,10 @@ fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
         .collect();
     let mut random = rng("harm");
     for round in 0..rounds {
+        // Removed files stay in history, and are repaired too. Without a purge, each lost disk would take longer than the one before.
+        if round > 0 && round % 3 == 0 {
+            daemons.ctl().with_secret(daemons.secret()).ok("purge --yes /load");
+        }
         let host = *HOSTS.choose(&mut random).unwrap();
         match round % 3 {
             0 => {
