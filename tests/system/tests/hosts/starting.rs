@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use eggs_tests::{
-    Ctl, Daemons, Hosts, HostsConfig, Network, Process, TOO_LONG, bytes, program, run, scratch, until,
-    write_private,
+    Ctl, Daemons, Hosts, HostsConfig, Network, Process, TOO_LONG, bytes, program, reserve_port, run, scratch,
+    until, write_private,
 };
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
@@ -289,14 +289,17 @@ fn a_crowd_of_connections_leaves_files_to_the_disks() {
 /// People wait for an answer as long as they were told that it may come.
 #[test]
 fn without_a_cluster_the_first_word_comes_soon() {
-    // It takes connections, and says nothing.
+    // This listener accepts connections and never replies, like a cluster that is short of CPU.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let nobody = listener.local_addr().unwrap();
-    let mut command = program("eggsctl");
-    // The word is due within a second, so it comes before the command gives up.
-    command.args(["ls", "--timeout", "5s", "/"]).env("EGGS_SHUCKLE", nobody.to_string());
-    let word = Process::spawn("ls", &mut command).wait_for("a word", TOO_LONG, |line| Some(line.to_owned()));
-    for part in [&nobody.to_string(), "eggsctl up", "trying for 5 s"] {
-        assert!(word.contains(part), "no '{part}' in: {word}");
+    let silent = listener.local_addr().unwrap();
+    for (address, advice) in [(reserve_port(), "`eggsctl up` starts one"), (silent, "may be busy")] {
+        let mut command = program("eggsctl");
+        // The message is due within a second, so it comes before the command gives up.
+        command.args(["ls", "--timeout", "5s", "/"]).env("EGGS_SHUCKLE", address.to_string());
+        let ls = Process::spawn("ls", &mut command);
+        let message = ls.wait_for("a message", TOO_LONG, |line| Some(line.to_owned()));
+        for part in [&address.to_string(), advice, "trying for 5 s"] {
+            assert!(message.contains(part), "no '{part}' in: {message}");
+        }
     }
 }
