@@ -1,6 +1,6 @@
 //! The settings of memory.
 
-pub use eggs_wire::memory::of_host;
+pub use eggs_wire::memory::{of_host, scaled};
 
 /// The setting of programs that have shards.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
