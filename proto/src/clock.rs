@@ -11,8 +11,10 @@ use crate::{Time, pb};
 
 /// A longer step of the wall is a leap.
 pub const STEP_MAX: Duration = CLOCK_AHEAD_MAX;
-/// A host may have been off or asleep for this long. A longer time needs the word of other hosts, or of an admin.
+/// A host may have been off or asleep for this long. A longer time must be confirmed by a time service, other hosts or an admin.
 pub const GAP_MAX: Duration = Duration::from_secs(15 * 24 * 3600);
+/// A time service can confirm that a host was off for this long. The limit guards against a faulty service that reports the wrong year.
+pub const SYNCHRONIZED_GAP_MAX: Duration = Duration::from_secs(360 * 24 * 3600);
 /// A wrong clock is usually corrected within this time. Until then a gap or a leap ends no deadline.
 pub const SETTLING: Duration = Duration::from_secs(300);
 /// Instants that are further ahead of the date stand still because of a wrong clock. No client can push them that far.
@@ -74,6 +76,22 @@ impl GuardedClock {
 
     /// Moves on to a later moment.
     pub fn read(&mut self, now: Reading) -> &mut GuardedClock {
+        self.advance(now, GAP_MAX)
+    }
+
+    /// Whether the store started after a long gap that a time service could confirm. A leap of a running host never qualifies, because
+    /// the steady clock disproves it. Neither does a long sleep, because the kernel may still report the synchronization from before it.
+    pub fn awaits_time_service(&self) -> bool {
+        let ahead = self.last.wall.since(self.date);
+        self.is_adrift && ahead > GAP_MAX && ahead <= SYNCHRONIZED_GAP_MAX
+    }
+
+    /// Like [`GuardedClock::read`], for a reading that was taken after the kernel reported its clock as synchronized.
+    pub fn read_synchronized(&mut self, now: Reading) -> &mut GuardedClock {
+        self.advance(now, SYNCHRONIZED_GAP_MAX)
+    }
+
+    fn advance(&mut self, now: Reading, gap_max: Duration) -> &mut GuardedClock {
         let elapsed = now.steady.saturating_sub(self.last.steady);
         self.last = now;
         // The kernel takes the length of a sleep from the hardware clock, which may be wrong, too.
@@ -81,7 +99,7 @@ impl GuardedClock {
             self.date = self.date.saturating_add(elapsed);
         }
         let ahead = now.wall.since(self.date);
-        let was_off = self.is_adrift && !ahead.is_zero() && ahead <= GAP_MAX;
+        let was_off = self.is_adrift && !ahead.is_zero() && ahead <= gap_max;
         if was_off && ahead > RESTART_MAX {
             // An earlier gap has settled meanwhile.
             self.gap = ahead;
@@ -278,6 +296,21 @@ mod tests {
             assert_eq!(clock.now(), date(0));
             assert_eq!(clock.read(at(5, 2 * DAY)).now(), date(2 * DAY));
             assert_eq!(clock.read(at(6, 4 * DAY)).now(), date(2 * DAY + 1));
+        }
+    }
+
+    #[test]
+    fn a_time_service_confirms_a_long_gap_at_a_start_but_no_leap() {
+        let mut clock = restarted(30 * DAY);
+        assert!(clock.awaits_time_service());
+        assert_eq!(clock.now(), date(0));
+        let now = clock.read_synchronized(at(5, 30 * DAY + 5)).now();
+        assert_eq!((now, clock.deadline_date(now)), (date(30 * DAY + 5), Some(date(5))));
+        assert!(!clock.read(at(6, 60 * DAY)).awaits_time_service());
+        assert_eq!(clock.read_synchronized(at(7, 60 * DAY)).date(), date(30 * DAY + 7));
+        for wrong in [400 * DAY, -30 * DAY] {
+            assert!(!restarted(wrong).awaits_time_service());
+            assert_eq!(restarted(wrong).read_synchronized(at(5, wrong)).date(), date(5));
         }
     }
 

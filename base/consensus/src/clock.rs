@@ -3,6 +3,7 @@
 //! The file has a [`pb::ClockNote`] and its CRC-32. Its renaming is not synced: an older one only makes the gap seem longer.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use eggs_daemon::clock::reading;
 use eggs_proto::clock::GuardedClock;
@@ -10,6 +11,22 @@ use eggs_proto::{Message as _, Time, pb};
 use parking_lot::{Mutex, MutexGuard};
 
 const FILE: &str = "clock";
+
+/// The monotonic time of the replicas. Unlike `Instant`, it advances while the host is suspended, so a read lease cannot outlive a suspend.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Uptime {
+    started: Duration,
+}
+
+impl Uptime {
+    pub(crate) fn start() -> Uptime {
+        Uptime { started: eggs_wire::boot_time() }
+    }
+
+    pub(crate) fn elapsed(self) -> Duration {
+        eggs_wire::boot_time().saturating_sub(self.started)
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct SharedClock {
@@ -27,7 +44,10 @@ impl SharedClock {
     /// The clock at this moment.
     pub(crate) fn read(&self) -> MutexGuard<'_, GuardedClock> {
         let mut clock = self.clock.lock();
-        clock.read(reading());
+        if clock.read(reading()).awaits_time_service() && eggs_wire::is_clock_synchronized() {
+            // The time service may have corrected the clock since the first reading.
+            clock.read_synchronized(reading());
+        }
         clock
     }
 

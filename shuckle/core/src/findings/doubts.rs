@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use eggs_proto::clock::SETTLING;
+use eggs_proto::clock::{SETTLING, SYNCHRONIZED_GAP_MAX};
 use eggs_proto::doubt::{self, Doubt, leap_text};
 use eggs_proto::text::{period, utc_minute};
 use eggs_proto::{BlockServiceId, Time, pb};
@@ -49,10 +49,25 @@ pub(super) fn read_only(map: &pb::ClusterMapReply) -> Option<Finding> {
     Some(Finding::new(Kind::Restored, Severity::Note, text, advice))
 }
 
+fn is_possible_gap(leap_seconds: i64) -> bool {
+    u64::try_from(leap_seconds).is_ok_and(|seconds| seconds <= SYNCHRONIZED_GAP_MAX.as_secs())
+}
+
 fn of(map: &pb::ClusterMapReply, doubt: Doubt) -> Option<Finding> {
     let command = doubt.command();
     let settling = period(SETTLING.as_secs());
     let finding = match doubt {
+        // A store cannot tell such a leap from a long time without power, unless a time service confirms its clock.
+        Doubt::Leap(seconds) if !is_plausible(seconds) && is_possible_gap(seconds) => {
+            let advice = format!(
+                "if the clocks are right, run `{command}` now. {AGES}. If they are wrong, correct them. With a time service \
+                 such as systemd-timesyncd, a cluster that was off needs no command"
+            );
+            let text = format!(
+                "{doubt}, or the cluster was off for that long. It keeps its own time, so new files get old dates, and {WAITS}: {advice}"
+            );
+            Finding::degraded(Kind::ClockLeap, text, advice)
+        }
         Doubt::Leap(seconds) => {
             let wait =
                 if is_plausible(seconds) { format!(", or wait for {settling}") } else { String::new() };

@@ -31,6 +31,8 @@ enum Bug {
     Undated,
     /// Stores ignore the registry's clock.
     AnswerIgnored,
+    /// Stores believe a long gap although no time service confirms it.
+    GapUnconfirmed,
 }
 
 struct Host {
@@ -151,7 +153,11 @@ impl World {
         for _ in 0..seconds / HEARTBEAT {
             self.now += HEARTBEAT;
             for host in &mut self.hosts {
-                host.clock.read(reading(self.now, host.error));
+                let now = reading(self.now, host.error);
+                let is_synchronized = self.has_time_service || self.bug == Some(Bug::GapUnconfirmed);
+                if host.clock.read(now).awaits_time_service() && is_synchronized {
+                    host.clock.read_synchronized(now);
+                }
             }
             (0..self.hosts.len()).for_each(|host| self.heartbeat(host));
             if let Some(planned) = self.health.next_command(&self.table, time(self.now)).unwrap() {
@@ -231,7 +237,7 @@ fn history(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     let mut world = World::new(*[1, 3].choose(rng).unwrap(), bug);
     for _ in 0..4 {
         world.lock_snapshot(*[3600, 4 * DAY, 300 * DAY].choose(rng).unwrap());
-        let error = *[0, 7200, 5 * DAY, 400 * DAY, -7200, -400 * DAY].choose(rng).unwrap();
+        let error = *[0, 7200, 5 * DAY, 200 * DAY, 400 * DAY, -7200, -400 * DAY].choose(rng).unwrap();
         let wrong = rng.random_range(1..=world.hosts.len());
         world.hosts[..wrong].iter_mut().for_each(|host| host.error = error);
         let off = *[None, Some(10), Some(3 * DAY)].choose(rng).unwrap();
@@ -264,7 +270,7 @@ fn leaps_of_time_end_no_lock() {
 
 #[test]
 fn planted_bugs_of_clocks_are_caught() {
-    for bug in [Bug::NoteLost, Bug::Undated, Bug::AnswerIgnored] {
+    for bug in [Bug::NoteLost, Bug::Undated, Bug::AnswerIgnored, Bug::GapUnconfirmed] {
         assert!((0..100).any(|seed| history(seed, Some(bug)).is_err()), "{bug:?}");
     }
 }
@@ -303,5 +309,37 @@ fn locks_wait_for_a_rest_until_it_is_confirmed_or_they_are_over() {
         end(&mut world);
         world.run_for(20).unwrap();
         assert_eq!(doubt::late_locks(&world.map()), None);
+    }
+}
+
+#[test]
+fn a_long_time_without_power_needs_no_command_once_a_time_service_confirms_it() {
+    for (hosts, days) in [(1, 20), (1, 31), (3, 31), (3, 300)] {
+        let mut world = World::new(hosts, None);
+        world.lock_snapshot(310 * DAY);
+        world.restart_after(days * DAY);
+        world.run_for(20).unwrap();
+        assert!(world.check_is_well().is_err() && Destruction::Collection.waits(&world.map()));
+        world.has_time_service = true;
+        world.run_for(HEARTBEAT).unwrap();
+        assert_eq!(world.leader().date(), time(world.now), "new files get the right date immediately");
+        world.run_for(SETTLING.as_secs() as i64 + 20).unwrap();
+        assert_eq!(world.check_is_well(), Ok(()), "{hosts} hosts, {days} days");
+        assert_eq!(doubt::late_locks(&world.map()), None);
+    }
+}
+
+#[test]
+fn a_faulty_time_service_confirms_neither_a_leap_nor_the_wrong_year() {
+    for (error, restarts) in [(31 * DAY, false), (400 * DAY, true), (-31 * DAY, true)] {
+        let mut world = World::new(3, None);
+        world.has_time_service = true;
+        world.lock_snapshot(DAY);
+        world.hosts.iter_mut().for_each(|host| host.error = error);
+        if restarts {
+            world.restart_after(10);
+        }
+        assert_eq!(world.run_for(700), Ok(()), "{error}");
+        assert!(Destruction::Collection.waits(&world.map()));
     }
 }
