@@ -15,6 +15,7 @@ use eggs_proto::StoreId;
 
 pub(crate) use self::idle::IdleState;
 use crate::any_machine::AnyEffect;
+use crate::clock::Uptime;
 use crate::crew::{self, CROWD};
 use crate::error::ConsensusError;
 use crate::event::Event;
@@ -87,8 +88,9 @@ pub(crate) struct EventLoop {
     shared: Arc<Shared>,
     outbox: Outbox,
     started: Instant,
-    /// Measured from `started`.
+    /// Measured from `started`. Ticks pause while the host is suspended, which only makes a follower wait longer before an election.
     ticks: Ticks,
+    uptime: Uptime,
     patience: patience::Patience,
     /// Taken out of the inbox, but not handled yet.
     requests: VecDeque<Message>,
@@ -133,6 +135,7 @@ impl EventLoop {
             shared,
             started: Instant::now(),
             ticks: Ticks::new(Duration::ZERO),
+            uptime: Uptime::start(),
             requests: VecDeque::new(),
             mail: VecDeque::new(),
             bulk: bulk::Bulk::new(workers::cores(), Instant::now()),
@@ -175,7 +178,7 @@ impl EventLoop {
     /// Takes in what came, and begins a turn if there is something to do.
     pub(crate) fn begin_work(&mut self, notices: Notices) -> Result<Option<HalfTurn>, GroupError> {
         self.replicas.log().has_room().map_err(of_store)?;
-        self.wants_rebuild = self.space.look(&mut self.replicas, self.name, self.started.elapsed());
+        self.wants_rebuild = self.space.look(&mut self.replicas, self.name, self.uptime.elapsed());
         let mut busy = !notices.is_empty();
         self.is_stop_asked |= notices.stop;
         self.pass_time();
@@ -301,7 +304,7 @@ impl EventLoop {
         self.ticks.plan(self.replicas.rest_ticks());
         let tick = self.replicas.needs_ticks().then(|| self.started + self.ticks.next());
         let snapshots = self.replicas.awaits_snapshots().then(|| Instant::now() + INSTALL_PAUSE);
-        let space = self.space.due(&self.replicas, self.started);
+        let space = self.space.due(&self.replicas, self.uptime.elapsed());
         [tick, snapshots, space, self.stop_at, self.replicas.state().due(), self.bulk.due()]
             .into_iter()
             .flatten()
@@ -309,7 +312,7 @@ impl EventLoop {
     }
 
     fn now(&self) -> Now {
-        Now { monotonic: self.started.elapsed(), wall: self.shared.clock.date() }
+        Now { monotonic: self.uptime.elapsed(), wall: self.shared.clock.date() }
     }
 
     fn take_notices(&mut self, notices: Notices) -> Result<(), GroupError> {
@@ -340,7 +343,8 @@ impl EventLoop {
         {
             bytes += mail.bytes;
             self.patience.note_mail(mail.from, mail.came);
-            let came = Now { monotonic: mail.came.saturating_duration_since(self.started), wall: mail.wall };
+            let came =
+                Now { monotonic: self.uptime.elapsed().saturating_sub(mail.came.elapsed()), wall: mail.wall };
             self.replicas.receive(mail.from, mail.batch, came)?;
         }
         Ok(some)

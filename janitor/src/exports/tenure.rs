@@ -3,8 +3,11 @@
 //! A late upload of one janitor would replace a newer object of the other one, and no later round would notice. The watched map may be
 //! of any age, so a janitor that has exports asks the registry itself.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::Duration;
 
 use eggs_janitor_core::exports::{HANDOVER, TENURE, has_company, is_assigned};
@@ -23,7 +26,8 @@ const CONFIRM_EVERY: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 struct Confirmed {
     map: Arc<pb::ClusterMapReply>,
-    asked_at: Instant,
+    /// This time comes from [`steady_time`].
+    asked_at: Duration,
 }
 
 pub(super) struct Tenures<'a> {
@@ -35,7 +39,7 @@ pub(super) struct Tenures<'a> {
 
 impl<'a> Tenures<'a> {
     pub fn new(context: &'a Context) -> Tenures<'a> {
-        let confirmed = watch::Sender::new(Confirmed { map: Arc::default(), asked_at: Instant::now() });
+        let confirmed = watch::Sender::new(Confirmed { map: Arc::default(), asked_at: steady_time() });
         Tenures { context, confirmed, wanted: Notify::new(), has_had_company: AtomicBool::new(false) }
     }
 
@@ -52,8 +56,8 @@ impl<'a> Tenures<'a> {
                 () = self.wanted.notified() => {}
                 () = sleep_until(next), if self.confirmed.receiver_count() > 0 => {}
             }
-            let asked_at = Instant::now();
-            next = asked_at + CONFIRM_EVERY;
+            let asked_at = steady_time();
+            next = Instant::now() + CONFIRM_EVERY;
             if let Some(map) = self.present_map().await {
                 self.note(&map);
                 self.confirmed.send_replace(Confirmed { map, asked_at });
@@ -85,11 +89,11 @@ impl<'a> Tenures<'a> {
     }
 
     async fn until_lost(&self, id: u64, mut confirmed: watch::Receiver<Confirmed>) {
-        let mut ends = Instant::now() + TENURE;
+        let mut ends = steady_time() + TENURE;
         loop {
             tokio::select! {
                 biased;
-                () = sleep_until(ends) => return,
+                () = expiry(ends, steady_time) => return,
                 Ok(()) = confirmed.changed() => {}
             }
             let Confirmed { map, asked_at } = confirmed.borrow_and_update().clone();
@@ -109,5 +113,35 @@ impl<'a> Tenures<'a> {
 
     fn note(&self, map: &pb::ClusterMapReply) {
         self.has_had_company.fetch_or(has_company(map), Relaxed);
+    }
+}
+
+/// A monotonic clock that advances while the host is suspended.
+fn steady_time() -> Duration {
+    eggs_daemon::clock::reading().steady
+}
+
+/// Completes when `clock` reaches `ends`. Timers pause during a suspend, so every poll reads the clock, too.
+async fn expiry(ends: Duration, clock: impl Fn() -> Duration) {
+    let mut timer = pin!(sleep(ends.saturating_sub(clock())));
+    poll_fn(move |context| if clock() >= ends { Poll::Ready(()) } else { timer.as_mut().poll(context) })
+        .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_tenure_expires_during_a_suspend() {
+        let clock = Cell::new(Duration::ZERO);
+        let mut expired = pin!(expiry(TENURE, || clock.get()));
+        assert_eq!(expired.as_mut().now_or_never(), None);
+        clock.set(TENURE);
+        assert_eq!(expired.now_or_never(), Some(()));
     }
 }

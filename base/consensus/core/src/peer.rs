@@ -31,7 +31,7 @@ pub struct PeerBatch {
 /// The clocks of this host, as the shell reads them.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Now {
-    /// Never goes back; its zero is arbitrary.
+    /// Never goes back; its zero is arbitrary. It must advance while the host is suspended, because leases expire by it.
     pub monotonic: Duration,
     pub wall: Time,
 }

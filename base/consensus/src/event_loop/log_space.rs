@@ -93,9 +93,11 @@ impl LogSpace {
         self.space.record_metrics(labels);
     }
 
-    /// When [`LogSpace::look`] has something to do without a turn. The monotonic time of the replicas counts from `started`.
-    pub(crate) fn due(&self, replicas: &FileReplicas, started: Instant) -> Option<Instant> {
-        let release = replicas.held_until().map(|at| (started + at).max(self.looked + LOOK_INTERVAL));
+    /// When [`LogSpace::look`] has something to do without a turn. `now` is the monotonic time of the replicas.
+    pub(crate) fn due(&self, replicas: &FileReplicas, now: Duration) -> Option<Instant> {
+        let release = replicas
+            .held_until()
+            .map(|at| (Instant::now() + at.saturating_sub(now)).max(self.looked + LOOK_INTERVAL));
         self.measure_at(replicas).into_iter().chain(release).min()
     }
 

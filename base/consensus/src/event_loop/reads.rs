@@ -1,13 +1,13 @@
 //! Confirms and runs the reads of a turn: a few on the consensus thread, and a crowd on all cores.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
 
 use eggs_consensus_core::reads::{Ended, Readable, Unconfirmed, Waiting};
 use eggs_consensus_core::{Grant, GroupId, Now, ProposeError};
 use eggs_machine::Table;
 
 use super::EventLoop;
+use crate::clock::Uptime;
 use crate::crew::{self, CROWD};
 use crate::error::ConsensusError;
 use crate::open::FileReplicas;
@@ -23,12 +23,12 @@ pub(super) type NewRead = (Waiting<Box<dyn Reading>>, Vec<GroupId>);
 struct Groups<'a> {
     replicas: &'a mut FileReplicas,
     shared: &'a Shared,
-    started: Instant,
+    uptime: Uptime,
 }
 
 impl Readable<Box<dyn Reading>> for Groups<'_> {
     fn confirm(&mut self, group: GroupId) -> Result<Grant, ProposeError> {
-        self.replicas.read(group, Now { monotonic: self.started.elapsed(), wall: self.shared.clock.date() })
+        self.replicas.read(group, Now { monotonic: self.uptime.elapsed(), wall: self.shared.clock.date() })
     }
 
     fn run(&mut self, reading: &mut Box<dyn Reading>) -> BTreeSet<GroupId> {
@@ -93,7 +93,7 @@ impl Look for Tables<'_> {
 impl EventLoop {
     /// Answers the reads that do not have to wait for confirmations.
     pub(super) fn go_on(&mut self, reads: Vec<NewRead>) {
-        let mut here = Groups { replicas: &mut self.replicas, shared: &self.shared, started: self.started };
+        let mut here = Groups { replicas: &mut self.replicas, shared: &self.shared, uptime: self.uptime };
         for ended in self.reads.go_on_together(reads, &mut here) {
             self.finish(ended);
         }

@@ -4,6 +4,7 @@
 mod cluster;
 mod copies;
 mod strangers;
+mod suspend;
 
 use std::time::Instant;
 

@@ -73,6 +73,7 @@ pub struct Store {
     directory: TempDir,
     address: String,
     isolated: bool,
+    lease: bool,
     running: Option<Running>,
 }
 
@@ -94,7 +95,7 @@ impl Store {
             name: "test",
             directory: self.directory.path().to_owned(),
             store: self.id,
-            lease: false,
+            lease: self.lease,
             snapshot_bytes_per_second: 64 << 20,
         };
         let (handle, runner) =
@@ -146,6 +147,7 @@ fn copy_files(from: &Path, to: &Path) {
 
 pub struct Cluster {
     stores: Vec<Store>,
+    lease: bool,
 }
 
 impl Cluster {
@@ -154,7 +156,15 @@ impl Cluster {
     }
 
     pub async fn start_with(stores: usize, groups: &[GroupId]) -> Cluster {
-        let mut cluster = Cluster { stores: Vec::new() };
+        Cluster { stores: Vec::new(), lease: false }.found(stores, groups).await
+    }
+
+    pub async fn start_with_read_leases(stores: usize) -> Cluster {
+        Cluster { stores: Vec::new(), lease: true }.found(stores, &[GROUP]).await
+    }
+
+    async fn found(self, stores: usize, groups: &[GroupId]) -> Cluster {
+        let mut cluster = self;
         for _ in 0..stores {
             cluster.add_one().await;
         }
@@ -176,6 +186,7 @@ impl Cluster {
             directory: tempfile::tempdir().unwrap(),
             address: String::new(),
             isolated: false,
+            lease: self.lease,
             running: None,
         };
         store.start().await;
@@ -251,7 +262,14 @@ impl Cluster {
     /// the others are.
     pub async fn start_copy(&self, position: usize, directory: TempDir) -> Store {
         let id = self.stores[position].id;
-        let mut copy = Store { id, directory, address: String::new(), isolated: false, running: None };
+        let mut copy = Store {
+            id,
+            directory,
+            address: String::new(),
+            isolated: false,
+            lease: self.lease,
+            running: None,
+        };
         copy.start().await;
         let others = self.stores.iter().filter(|store| store.id != id);
         let mut addresses: Vec<_> = others.map(|store| (store.id, store.address.clone())).collect();
