@@ -20,4 +20,4 @@ mod scratch;
 pub use drill::{Drill, Drilled, SpanCounts};
 pub use error::Error;
 pub use progress::{Counts, Progress, Stage};
-pub use restore::{GivenDisk, Line, Note, Plan, Prepared, Restore, Unreadable};
+pub use restore::{GivenDisk, Line, Note, PACKAGED_DATA, Plan, Prepared, Restore, Unreadable};

@@ -44,6 +44,9 @@ use crate::folder::WorkFolder;
 use crate::progress::{Progress, Stage};
 use crate::rebuild::{Inspect, NewCluster, Work, instant_after, new_cluster_id, rebuild};
 
+/// The data directory of the packaged services.
+pub const PACKAGED_DATA: &str = "/var/lib/eggsfs";
+
 /// What a restore is given.
 #[derive(Debug, Clone, Default)]
 pub struct Restore {
@@ -109,7 +112,7 @@ impl Restore {
             let data = Data::open(&path, &self.disks)?;
             let secret = data.old_secret(self.secret_file.as_deref())?;
             let mut notes = Vec::new();
-            let given = given::open(self, &mut notes).await?;
+            let given = given::open(self, &data, &mut notes).await?;
             notes.extend(disks_not_given(&data, &given)?);
             notes.extend(other_secret(&data, secret.as_ref()));
             let first_of_backups = notes.len();

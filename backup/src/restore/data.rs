@@ -16,6 +16,7 @@ use eggs_embedded::is_older_than;
 use eggs_proto::limits::REPLICAS;
 use eggs_proto::{ClusterId, pb};
 
+use super::PACKAGED_DATA;
 use crate::error::{Error, Result, about};
 use crate::folder::WorkFolder;
 
@@ -67,7 +68,9 @@ impl Data {
         }
         let data = Data { path: path.to_owned(), made, locked };
         let secret = path.join(SECRET);
-        check_owner(if secret.exists() { &secret } else { path })?;
+        if !data.awaits_setup() {
+            check_owner(if secret.exists() { &secret } else { path })?;
+        }
         data.check_kind(disks)?;
         // `eggsctl up` does not start beside it, so it goes also if this restore is refused.
         data.remove_work()?;
@@ -77,6 +80,13 @@ impl Data {
 
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Whether this is the directory of the packaged services, and they have no secret there, as on a reinstalled system. The owners of
+    /// the directory and the disks do not matter then, because `eggsctl host init` must follow, and gives all of them to the services.
+    pub fn awaits_setup(&self) -> bool {
+        let is_used = self.path.join(SECRET).metadata().is_ok_and(|secret| secret.uid() != 0);
+        self.path == Path::new(PACKAGED_DATA) && !is_used
     }
 
     /// Refuses stores that are in use, or cannot be moved.

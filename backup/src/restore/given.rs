@@ -17,7 +17,7 @@ use rustix::fs::Access;
 use rustix::io::Errno;
 
 use super::Restore;
-use super::data::check_owner;
+use super::data::{Data, check_owner};
 use super::plan::{GivenDisk, Note};
 use crate::error::{Error, Result, about, blocking};
 
@@ -43,13 +43,20 @@ enum Medium {
     Bucket(Box<OfflineBucket>),
 }
 
+#[derive(Debug, Clone, Copy)]
+struct Opening {
+    is_read_only: bool,
+    checks_owner: bool,
+}
+
 /// Opens all of them. A folder that is no disk, or whose disk is dead, gets a note.
-pub(super) async fn open(asked: &Restore, notes: &mut Vec<Note>) -> Result<Vec<Given>> {
+pub(super) async fn open(asked: &Restore, data: &Data, notes: &mut Vec<Note>) -> Result<Vec<Given>> {
+    let opening = Opening { is_read_only: asked.is_read_only, checks_owner: !data.awaits_setup() };
     let mut seen = BTreeSet::new();
     let paths =
         asked.disks.iter().filter(|&path| seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone())));
     let mut all = Vec::new();
-    for opened in join_all(paths.cloned().map(|path| open_disk(path, asked.is_read_only))).await {
+    for opened in join_all(paths.cloned().map(|path| open_disk(path, opening))).await {
         match opened {
             Ok(disk) => all.push(disk),
             Err(Error::Given { name, error: OfflineError::InUse }) => return Err(Error::DiskInUse(name)),
@@ -76,14 +83,14 @@ pub(super) async fn open(asked: &Restore, notes: &mut Vec<Note>) -> Result<Vec<G
     Ok(all)
 }
 
-async fn open_disk(path: PathBuf, is_read_only: bool) -> Result<Given> {
+async fn open_disk(path: PathBuf, opening: Opening) -> Result<Given> {
     let name = path.display().to_string();
-    let opened = tokio::time::timeout(ANSWER_MAX, blocking(move || Given::disk(&path, is_read_only))).await;
+    let opened = tokio::time::timeout(ANSWER_MAX, blocking(move || Given::disk(&path, opening))).await;
     opened.unwrap_or_else(|_| Err(Error::Given { name, error: OfflineError::Failed(SILENT.to_owned()) }))
 }
 
 impl Given {
-    fn disk(path: &Path, is_read_only: bool) -> Result<Given> {
+    fn disk(path: &Path, Opening { is_read_only, checks_owner }: Opening) -> Result<Given> {
         let path = std::path::absolute(path).map_err(about(path))?;
         let name = path.display().to_string();
         // A disk that this user may not enter is not dead.
@@ -102,7 +109,9 @@ impl Given {
         let opened = if is_read_only { OfflineDisk::borrow(&path) } else { OfflineDisk::open(&path) };
         let disk = opened.map_err(|error| Error::Given { name: name.clone(), error })?;
         if !is_read_only {
-            check_owner(&path.join("identity"))?;
+            if checks_owner {
+                check_owner(&path.join("identity"))?;
+            }
             // Its takeover would fail only after those of the others.
             if matches!(rustix::fs::access(&path, Access::WRITE_OK), Err(Errno::ROFS | Errno::ACCESS)) {
                 return Err(Error::ReadOnly(path));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use eggs_backup::Plan;
+use eggs_backup::{PACKAGED_DATA, Plan};
 use eggs_proto::Time;
 use eggs_proto::limits::{CLASS_FLASH, CLOCK_AHEAD_MAX};
 use eggs_proto::policy::class_name;
@@ -15,8 +15,6 @@ use serde::Serialize;
 
 use crate::output::{count, counts, json_time};
 
-/// The data directory of the packaged services.
-const PACKAGED_DATA: &str = "/var/lib/eggsfs";
 /// Clear of the ports of a default cluster.
 const TRIAL_ADDRESS: &str = "127.0.0.1:5100";
 
