@@ -3,9 +3,12 @@
 mod bucket;
 mod disk;
 
+use std::path::Path;
+
 use eggs_backup_core::PlaceError;
-use eggs_blockd_core::fence::{Verdict, decide};
+use eggs_blockd_core::fence::{Verdict, decide, is_listed};
 use eggs_blockd_core::{IdentityError, Owner};
+use eggs_proto::{ClusterId, pb};
 
 pub use self::bucket::OfflineBucket;
 pub use self::disk::{OfflineDisk, Peeked, peek};
@@ -71,6 +74,14 @@ impl From<eggs_cloud::Error> for OfflineError {
     fn from(error: eggs_cloud::Error) -> OfflineError {
         OfflineError::Failed(error.to_string())
     }
+}
+
+/// Whether the `cluster` with this `map` owns the disk at `path`, or would take it over. False if no disk is there.
+#[doc(hidden)]
+pub fn is_usable_by(path: &Path, cluster: ClusterId, map: &pb::ClusterMapReply) -> bool {
+    OfflineDisk::borrow(path).is_ok_and(|disk| {
+        decide(disk.owner(), Owner::of_map(cluster, map), is_listed(map, disk.service())) != Verdict::Refuse
+    })
 }
 
 /// The owner after a takeover by `new`. Its count never falls.

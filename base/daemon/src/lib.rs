@@ -52,6 +52,8 @@ pub use futures_util::future::BoxFuture;
 /// The global allocator of our programs: sled allocates pages and messages of many sizes, for which that of glibc is slow (ADR 0010).
 /// Each program installs it, so that a program that embeds a cluster can choose its own.
 pub use mimalloc::MiMalloc as Allocator;
+#[doc(hidden)]
+pub use reach::is_foreign_address;
 pub use run::run;
 pub use secret::Secret;
 pub use tokio_util::sync::CancellationToken;

@@ -20,6 +20,13 @@ const NAMES_PAUSE: Duration = Duration::from_millis(500);
 /// # Errors
 /// A message for people: what is wrong, and what to type.
 pub async fn check(bound: SocketAddr, advertised: &str, shuckles: &[String]) -> Result<(), String> {
+    if is_foreign_address(advertised) {
+        tracing::warn!(
+            advertised,
+            "this host does not have the address that it advertises; unless that is forwarded here, give the new one with \
+             `eggsctl host init --advertise ADDRESS`, or correct `advertise`, `shuckle` and `peers` in the settings"
+        );
+    }
     let here_only = is_here_only(advertised).await;
     if !here_only && !bound.ip().is_loopback() {
         return Ok(());
@@ -39,6 +46,12 @@ pub async fn check(bound: SocketAddr, advertised: &str, shuckles: &[String]) -> 
         };
     }
     Err(format!("only this host can reach --advertise {advertised}, and {others}: give --advertise {ours}"))
+}
+
+/// Whether `HOST:PORT` has an IP address that this host does not have, as after DHCP has assigned another one. That is not an error,
+/// because the address may be forwarded here, or be assigned later in the boot. Names are not resolved.
+pub fn is_foreign_address(advertised: &str) -> bool {
+    address::ip(address::host(advertised)).is_some_and(|ip| !is_ours(ip))
 }
 
 /// Whether the address means the host itself on every host.

@@ -10,7 +10,9 @@ use eggs_client::{
     Cache, Client, ClientBuilder, ClientError, ClusterSecret, Login, NewEntry, Options, PeerSettings,
     Program, Refusal,
 };
+use eggs_proto::address::is_local;
 use eggs_report::view::is_closed;
+use eggs_trees::path::quoted;
 use eggs_trees::{ClusterPath, Event, Trees};
 use tokio::net::TcpStream;
 
@@ -203,10 +205,25 @@ impl Context {
         match tokio::time::timeout(first_word, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
-                self.out.remark(Self::waiting_message(shuckle, timeout).await);
+                let message = Self::waiting_message(shuckle, timeout).await;
+                self.out.remark(message + &self.new_address_advice(shuckle).unwrap_or_default());
                 connecting.await
             }
         }
+    }
+
+    /// Continues the waiting message with the next step for a cluster whose address may have changed.
+    fn new_address_advice(&self, shuckle: &[String]) -> Option<String> {
+        if let Some(command) = eggs_setup::readdress_command(shuckle) {
+            return Some(format!(
+                "; this host does not have that address. If it has a new one, run as root: {command}"
+            ));
+        }
+        let login = Login::find().ok()??;
+        let is_remote = |address: &String| login.addresses.contains(address) && !is_local(address);
+        let file = quoted(Login::file()?.as_os_str().as_encoded_bytes());
+        (self.global.named().is_none() && shuckle.iter().any(is_remote))
+            .then(|| format!("; if it has a new address, run: eggsctl login --shuckle HOST:PORT < {file}"))
     }
 
     /// Said when there is no answer yet.

@@ -45,6 +45,19 @@ pub(crate) fn check(data: &Path, given: &[PathBuf]) -> Result<(), StartError> {
     Err(elsewhere(data, &sites).unwrap_or_else(|| without_metadata(data, &lost, &sites)))
 }
 
+/// Prevents a host without a registry in `data` from founding a cluster that could not use its disks, because they belong to an earlier one.
+pub(crate) fn check_founding(data: &Path, disks: &[PathBuf]) -> Result<(), StartError> {
+    if data.join("shuckle/FORMAT").exists() {
+        return Ok(());
+    }
+    let sites = Vec::from_iter(survey(disks).into_iter().filter(|site| site.disk().is_some()));
+    if sites.is_empty() {
+        return Ok(());
+    }
+    let lost = Lost { what: "the registry is missing".to_owned(), left: Vec::new() };
+    Err(without_metadata(data, &lost, &sites))
+}
+
 /// Adds the way back to an error that says that the only replica of some metadata is damaged.
 pub(crate) fn explain(layout: &Layout, error: StartError) -> StartError {
     use eggs_shard::StartError::Damaged;

@@ -15,6 +15,7 @@ use eggs_proto::{BlockServiceId, ClusterId};
 
 use crate::error::{StartError, refused};
 use crate::layout::Layout;
+use crate::loss::word;
 use crate::manifest::DISKS_MAX;
 use crate::survey::{Disk, Found, Site};
 
@@ -134,7 +135,7 @@ impl Naming<'_> {
         }
         for disk in given {
             if self.place_of(&disk.site).is_none() {
-                self.add(disk, mounts.get(&disk.site.real))?;
+                self.add(disk, mounts.get(&disk.site.real), given)?;
             }
         }
         given.iter().try_for_each(|disk| self.check_nesting(&disk.site))
@@ -210,13 +211,15 @@ impl Naming<'_> {
     }
 
     /// Gives a path the next number. `mount`: a disk that has moved away was on this file system there.
-    fn add(&mut self, given: &Given, mount: Option<&String>) -> Result<(), StartError> {
+    fn add(&mut self, given: &Given, mount: Option<&String>, all: &[Given]) -> Result<(), StartError> {
         let site = &given.site;
         let refuse = |why: &str| Err(refused(&site.path, why));
         let named = match &site.found {
             Found::Disk(disk) if self.is_ours(disk) => Named::found(site, disk, State::Present),
             Found::Disk(disk) if self.layout.is_restored => Named::found(site, disk, State::Foreign),
-            Found::Disk(disk) => return Err(is_foreign(&site.path, disk.owner.cluster)),
+            Found::Disk(disk) => {
+                return Err(is_foreign(&site.path, disk.owner.cluster, all.iter().map(|given| &given.site)));
+            }
             Found::Unusable(why) => return refuse(why),
             Found::Vacant if site.real.starts_with(&self.data) => {
                 return refuse("it is in the data directory: choose a place outside, or use --disks N");
@@ -300,10 +303,17 @@ fn is_copy(site: &Site, original: &Site) -> StartError {
     refused(&site.path, why)
 }
 
-pub(crate) fn is_foreign(path: &Path, cluster: ClusterId) -> StartError {
+/// Rejects a disk of another `cluster`. The advice names all of that cluster's disks among `sites`.
+pub(crate) fn is_foreign<'a>(
+    path: &Path,
+    cluster: ClusterId,
+    sites: impl Iterator<Item = &'a Site>,
+) -> StartError {
+    let theirs = sites.filter(|site| site.disk().is_some_and(|disk| disk.owner.cluster == cluster));
+    let paths = Vec::from_iter(theirs.map(|site| word(&site.path))).join(" ");
     let why = format!(
-        "it is a disk of another cluster ({cluster}). Empty it if you no longer need that; `eggsctl restore` brings a cluster \
-         back from its disks"
+        "it is a disk of another cluster ({cluster}). Empty it if you no longer need that. If that cluster has lost its metadata, \
+         restore it into a new directory: eggsctl restore {paths} --data DIRECTORY"
     );
     refused(path, why)
 }

@@ -13,12 +13,14 @@ use eggs_daemon::memory::MetadataArgs;
 use eggs_daemon::registry::{JoinError, Registry};
 use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, Secret, metrics, systemd};
+use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::{BlockServiceId, ClusterId};
 use eggs_shuckle::args::FoundingArgs;
 use tokio::net::TcpListener;
 
 use crate::error::StartError;
 use crate::host::{Parts, RunningHost};
+use crate::loss;
 
 /// The pause between looks for the secret that the first host makes.
 const SECRET_PAUSE: Duration = Duration::from_millis(200);
@@ -134,6 +136,10 @@ impl HostSettings {
         let buckets = disks.buckets().map_err(anyhow::Error::msg)?;
         let disks = disks.configs(&self.host).map_err(anyhow::Error::msg)?;
         let disk_count = disks.len();
+        if peers.iter().all(|peer| *peer == advertised) {
+            let folders = self.disk.iter().filter(|disk| disk.storage_class != CLASS_CLOUD);
+            loss::check_founding(&folder, &Vec::from_iter(folders.map(|disk| disk.path.clone())))?;
+        }
         std::fs::create_dir_all(&folder).map_err(io_error)?;
         let path = self.secret_file.clone().unwrap_or_else(|| folder.join("secret"));
         let makes_secret = peers.first().is_none_or(|first| *first == advertised) && !self.founding.founded;

@@ -99,7 +99,9 @@ impl Layout {
         let is_listed = |named: &Named| map.block_services.iter().any(|disk| disk.id == named.id.0);
         let unlisted = self.named.values().filter(|named| named.state == State::Foreign && !is_listed(named));
         let sites = survey(&Vec::from_iter(unlisted.map(|named| named.path.clone())));
-        let refusal = sites.iter().find_map(|site| Some(is_foreign(&site.path, site.disk()?.owner.cluster)));
+        let refusal = sites
+            .iter()
+            .find_map(|site| Some(is_foreign(&site.path, site.disk()?.owner.cluster, sites.iter())));
         refusal.map_or(Ok(()), Err)
     }
 

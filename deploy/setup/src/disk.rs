@@ -15,7 +15,7 @@ use eggs_report::{Wait, heard_map};
 use crate::plan::check_visible;
 use crate::service::Service;
 use crate::settings::Settings;
-use crate::{Error, Plan, Result, Setup, about, machine, secret};
+use crate::{Error, Plan, Result, Setup, about, foreign, machine, secret};
 
 /// A folder or a bucket, with its storage class. Its text is `PATH:CLASS`; a folder without a class is
 /// `FLASH`.
@@ -253,6 +253,11 @@ impl Setup<'_> {
     /// If a wait times out. The cluster goes on with what was begun.
     pub async fn change_disks(&mut self, mut change: DiskChange) -> Result<Vec<pb::BlockServiceInfo>> {
         machine::check()?;
+        foreign::check_for_cluster(
+            &change.new,
+            change.client.cluster_id(),
+            &change.client.cluster_map().await?,
+        )?;
         self.restart(&change, &change.plan()?).await?;
         let map = self.until(&change.client, |map| Disk::missing(&change.new, &change.host, map)).await?;
         let is_new = |info: &pb::BlockServiceInfo| {

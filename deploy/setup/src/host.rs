@@ -1,16 +1,18 @@
 //! Founds a cluster on this machine, or makes it a further host, or the successor of a lost one.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use eggs_client::{Client, Invitation, Login, UserRole};
 use eggs_daemon::args::{HostArgs, advertised_address};
 use eggs_proto::{BlockServiceId, ClusterId, flags, pb};
 use eggs_report::{Wait, heard_map};
+use eggs_trees::path::quoted;
 
 use crate::disk::is_on;
 use crate::service::Service;
 use crate::settings::Settings;
-use crate::{Disk, Error, Plan, Result, Setup, machine, secret};
+use crate::{Disk, Error, Plan, Result, Setup, foreign, machine, secret};
 
 /// The registry, the shards and the coordinator.
 const STORES: usize = 3;
@@ -21,7 +23,8 @@ const STORES: usize = 3;
 pub struct Host {
     /// Default: the system's host name.
     pub name: Option<String>,
-    /// The name or address at which others reach it. Default: its name if that leads here, else its address.
+    /// The name or address at which others reach it. Default: its name if that leads here, else its address. A host that is set up already
+    /// changes its address only if this is set.
     pub advertise: Option<String>,
     pub disks: Vec<Disk>,
     /// It runs `eggs-host`, and not five services.
@@ -50,6 +53,8 @@ pub struct Joined {
 struct Services {
     name: String,
     address: String,
+    /// The address that the registry had before, if it changes.
+    old_address: Option<String>,
     all: Vec<Settings>,
 }
 
@@ -71,6 +76,7 @@ impl Host {
         {
             return Err(Error::Refused(format!("this host is set up already, with {}", unused.program())));
         }
+        let old_address = Settings::read(services[0])?.texts("advertise").pop().filter(|old| *old != address);
         let mut all = Vec::new();
         for &service in services {
             let port = service.port();
@@ -80,9 +86,12 @@ impl Host {
                 before.set("host", HostArgs { host: None }.name().unwrap_or_default());
             }
             settings.set("host", &name[..]);
-            settings
-                .set("listen", format!("{}:{port}", if host.starts_with('[') { "[::]" } else { "0.0.0.0" }));
+            settings.set("listen", format!("{}:{port}", machine::wildcard_address(&host)));
             settings.set("advertise", format!("{host}:{port}"));
+            if let Some(old) = &old_address {
+                settings.replace("peers", old, &address);
+                settings.replace("shuckle", old, &address);
+            }
             match service {
                 Service::Shuckle | Service::Host if others.is_empty() => {}
                 Service::Shuckle | Service::Host => settings.set("peers", peers.clone()),
@@ -92,25 +101,33 @@ impl Host {
             if matches!(service, Service::Blockd | Service::Host) {
                 settings.set("disk", Vec::from_iter(self.disks.iter().map(Disk::to_string)));
             }
-            let differs =
-                |key: &&str| !before.texts(key).is_empty() && before.texts(key) != settings.texts(key);
-            if let Some(key) =
-                ["host", "advertise", "disk"].into_iter().find(differs).filter(|_| machine::has_data())
-            {
-                let file = before.path();
-                let value = before.texts(key).join(", ");
-                return Err(Error::Refused(format!(
-                    "this host is set up already: {} has {key} {value}. `eggsctl disk add` and `disk replace` change its disks",
-                    file.display()
-                )));
+            if machine::has_data() {
+                self.check_unchanged(&before, &settings)?;
             }
             all.push(settings);
         }
-        Ok(Services { name, address, all })
+        Ok(Services { name, address, old_address, all })
+    }
+
+    /// Rejects settings that would give a running host another name or other disks, or an address that the admin has not asked for.
+    fn check_unchanged(&self, before: &Settings, after: &Settings) -> Result {
+        let differs = |key: &&str| !before.texts(key).is_empty() && before.texts(key) != after.texts(key);
+        let address = self.advertise.is_none().then_some("advertise");
+        let Some(key) = ["host", "disk"].into_iter().chain(address).find(differs) else { return Ok(()) };
+        let advice = match key {
+            "advertise" => "To change its address, add --advertise ADDRESS",
+            _ => "`eggsctl disk add` and `disk replace` change its disks",
+        };
+        let (file, value) = (before.path(), before.texts(key).join(", "));
+        Err(Error::Refused(format!(
+            "this host is set up already: {} has {key} {value}. {advice}",
+            file.display()
+        )))
     }
 
     fn founding(&self, replicas: u32) -> Result<Services> {
         let mut services = self.services(&[])?;
+        foreign::check_for_founding(&self.disks)?;
         let registry = &mut services.all[0];
         if machine::has_data() {
             // Its ports would be opened to the network.
@@ -159,6 +176,7 @@ impl Setup<'_> {
         let mut services = host.founding(replicas)?;
         let plan = Plan::of(&services.all, &host.disks)?;
         machine::check()?;
+        machine::give_restored_state()?;
         plan.apply(false)?;
         let client = secret::connect(std::slice::from_ref(&services.address), self.start_timeout()).await?;
         services.all[0].set("founded", true);
@@ -245,10 +263,19 @@ impl Setup<'_> {
         let services = host.services(&invitation.addresses)?;
         Plan::of(&services.all, &host.disks)?;
         machine::check()?;
+        let had_secret = Path::new(machine::SECRET).exists();
         secret::obtain(invitation, self.start_timeout()).await?;
         let client = secret::connect(&invitation.addresses, self.start_timeout()).await?;
         machine::check_cluster(client.cluster_id())?;
         let map = heard_map(&client).await?;
+        if let Err(refusal) = foreign::check_for_cluster(&host.disks, client.cluster_id(), &map) {
+            if had_secret {
+                return Err(refusal);
+            }
+            // A restore would mistake this secret for the secret of the disks' cluster.
+            secret::discard()?;
+            return Err(Error::Refused(format!("the invitation is used up, but {refusal}")));
+        }
         // Hosts may have joined since the invitation was made.
         let registries = map
             .stores
@@ -268,7 +295,7 @@ impl Setup<'_> {
         &mut self,
         client: &Client,
         host: &Host,
-        Services { name, address, .. }: Services,
+        Services { name, address, old_address, .. }: Services,
     ) -> Result<Joined> {
         let hosts_missing = |map: &pb::ClusterMapReply| {
             let hosts = std::collections::BTreeSet::from_iter(map.stores.iter().map(|store| &store.host));
@@ -285,6 +312,7 @@ impl Setup<'_> {
                 .or_else(|| (!is_served).then(|| "replicas are being made".to_owned()))
         };
         let map = self.until(client, missing).await?;
+        readdress_login(client, old_address.as_deref(), &address)?;
         Ok(Joined {
             cluster: client.cluster_id(),
             hosts_missing: hosts_missing(&map),
@@ -299,6 +327,42 @@ impl Setup<'_> {
             address,
         })
     }
+}
+
+/// The command that gives this host its present address. `None` unless it advertises one of the `unreachable` addresses, and no longer has
+/// that.
+pub fn readdress_command(unreachable: &[String]) -> Option<String> {
+    let is_stale =
+        |address: &String| unreachable.contains(address) && eggs_daemon::is_foreign_address(address);
+    let mut registries =
+        [Service::Host, Service::Shuckle].into_iter().filter_map(|service| Settings::read(service).ok());
+    let registry = registries.find(|settings| settings.texts("advertise").iter().any(is_stale))?;
+    let name = HostArgs { host: registry.texts("host").pop() }.name().ok()?;
+    let address = machine::address(&name, &[]).unwrap_or_else(|_| "ADDRESS".to_owned());
+    let (layout, disks) = match registry.service {
+        Service::Host => (" --one-process", registry.texts("disk")),
+        _ => ("", Settings::read(Service::Blockd).ok()?.texts("disk")),
+    };
+    let disks = Vec::from_iter(disks.iter().map(quoted)).join(" ");
+    Some(format!(
+        "eggsctl host init --advertise {} --name {}{layout} --disk {disks}",
+        quoted(address),
+        quoted(name)
+    ))
+}
+
+/// Puts the new address of this host into this user's login, if that is for this cluster and lacks it.
+fn readdress_login(client: &Client, old: Option<&str>, new: &str) -> Result {
+    let (Some(file), Ok(Some(mut login))) = (Login::file(), Login::find()) else { return Ok(()) };
+    let is_ours = client.trust().is_some_and(|trust| trust.authority() == login.authority);
+    // Under sudo, the file may belong to another user, who could not read its replacement.
+    let is_roots = file.symlink_metadata().is_ok_and(|file| file.is_file() && file.uid() == 0);
+    if is_ours && is_roots && !login.addresses.iter().any(|address| address == new) {
+        login.addresses.retain(|address| Some(address.as_str()) != old);
+        login.addresses.insert(0, new.to_owned());
+        login.save(&file)?;
+    }
+    Ok(())
 }
 
 fn is_known(map: &pb::ClusterMapReply, name: &str) -> bool {

@@ -8,6 +8,7 @@
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod disk;
+mod foreign;
 mod host;
 mod machine;
 mod plan;
@@ -20,6 +21,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use disk::{Disk, DiskChange};
+#[doc(hidden)]
+pub use host::readdress_command;
 pub use host::{Host, Joined};
 pub use plan::Plan;
 pub use secret::accept;

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::net::{IpAddr, ToSocketAddrs as _, UdpSocket};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -79,11 +80,29 @@ pub(crate) fn has_data() -> bool {
     Path::new(STATE).join("shuckle/FORMAT").exists()
 }
 
-/// Refuses to join `cluster` with the metadata of another one.
-pub(crate) fn check_cluster(cluster: eggs_proto::ClusterId) -> Result {
-    // The services say what is wrong with a directory that cannot be read.
-    match eggs_daemon::DataDirectory::peek(&Path::new(STATE).join("shuckle"), "shuckle") {
-        Ok(Some(own)) if own != cluster => Err(Error::Refused(format!(
+/// Whether `eggsctl restore` has written the metadata of this host. The services put no `FORMAT` beside their directories.
+pub(crate) fn is_restored() -> bool {
+    Path::new(STATE).join("FORMAT").exists()
+}
+
+/// Gives the services the metadata that root has restored.
+pub(crate) fn give_restored_state() -> Result {
+    if is_restored() && Path::new(SECRET).metadata().is_ok_and(|secret| secret.uid() == 0) {
+        make_user()?;
+        give(Path::new(STATE))?;
+    }
+    Ok(())
+}
+
+/// The cluster whose metadata this host has. The services say what is wrong with a directory that cannot be read.
+pub(crate) fn cluster() -> Option<eggs_proto::ClusterId> {
+    eggs_daemon::DataDirectory::peek(&Path::new(STATE).join("shuckle"), "shuckle").ok()?
+}
+
+/// Refuses to join the cluster `joined` with the metadata of another one.
+pub(crate) fn check_cluster(joined: eggs_proto::ClusterId) -> Result {
+    match cluster() {
+        Some(own) if own != joined => Err(Error::Refused(format!(
             "{STATE} has the metadata of another cluster ({own}). {}",
             after_restore()
         ))),
@@ -97,6 +116,19 @@ pub(crate) fn after_restore() -> String {
         "To join a cluster that was restored from it, stop eggsfs.target, move secret, shuckle, shard and crossdir out of {STATE}, \
          and run this command again. The disks stay as they are"
     )
+}
+
+/// The wildcard address on which the services listen if they advertise `host`.
+pub(crate) fn wildcard_address(host: &str) -> &'static str {
+    // The file is missing if the kernel has no IPv6.
+    let is_dual_stack =
+        || std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|value| value.trim() == "0");
+    match eggs_proto::address::ip(host) {
+        Some(IpAddr::V6(_)) => "[::]",
+        // Other machines may resolve a name to an address of either family.
+        None if is_dual_stack() => "[::]",
+        Some(IpAddr::V4(_)) | None => "0.0.0.0",
+    }
 }
 
 /// That of a machine which has just one, beside loopback.

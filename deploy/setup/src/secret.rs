@@ -52,6 +52,14 @@ pub(crate) async fn obtain(invitation: &Invitation, timeout: Duration) -> Result
     machine::give(state)
 }
 
+/// Undoes [`obtain`].
+pub(crate) fn discard() -> Result {
+    let path = Path::new(machine::SECRET);
+    fs::remove_file(path).map_err(about(path))?;
+    Secret::forget_cluster(path);
+    Ok(())
+}
+
 /// Connects as the services do.
 pub(crate) async fn connect(addresses: &[String], timeout: Duration) -> Result<Client> {
     let secret = ClusterSecret::new(load(Path::new(machine::SECRET))?.to_bytes());

@@ -65,6 +65,15 @@ impl Settings {
         }
     }
 
+    /// Replaces `old` with `new` in a list.
+    pub fn replace(&mut self, key: &str, old: &str, new: &str) {
+        let mut all = self.texts(key);
+        if let Some(text) = all.iter_mut().find(|text| *text == old) {
+            new.clone_into(text);
+            self.set(key, all);
+        }
+    }
+
     /// Adds to a list what it lacks.
     pub fn add(&mut self, key: &str, more: impl IntoIterator<Item = String>) {
         let mut all = self.texts(key);

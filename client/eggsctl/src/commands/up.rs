@@ -167,6 +167,17 @@ impl Up {
         }
     }
 
+    /// The services reach each other at the advertised address, so a start would wait in vain at one that the machine has lost.
+    fn warn_of_foreign_address(&self) {
+        let Some((host, _)) = &self.advertise else { return };
+        if eggs_daemon::is_foreign_address(&format!("{host}:{}", self.listen.port())) {
+            eprintln!(
+                "eggsctl: up: this machine does not have the address {host}. Unless that is forwarded here, the start will fail: \
+                 start again with --advertise and the machine's name or new address"
+            );
+        }
+    }
+
     fn typed_advertise(&self) -> Option<String> {
         let (host, port) = self.advertise.as_ref()?;
         Some(port.map_or_else(|| host.clone(), |port| format!("{host}:{port}")))
@@ -184,6 +195,7 @@ impl Up {
             // leads a session already.
             let _ = rustix::process::setsid();
         }
+        self.warn_of_foreign_address();
         let started = Instant::now();
         let held = logs::start_up(context.global.verbose, self.background);
         eggs_daemon::logging::abort_on_panic();

@@ -1,5 +1,6 @@
 //! `host init|join|replace` and `disk add|replace`, on machines that are namespaces with the programs and nothing else of EggsFS.
 
+mod home;
 mod manual;
 
 use std::process::Command;

@@ -1,0 +1,161 @@
+//! Events in the life of a home server: a new address, a reinstalled system, and a network with IPv6. Each test runs the commands that
+//! the messages name.
+
+use eggs_tests::{TOO_LONG, until};
+
+use super::{DISKS, Machine, Site};
+
+const ONE_PROCESS: &str = "--replicas 1 --one-process --disk /srv/0 /srv/1 /srv/2";
+const READ: &str = "eggsctl cat /f | cksum";
+
+/// The command at the end of the first line that has `start`.
+fn command_in(text: &str, start: &str) -> String {
+    let line = text.lines().find_map(|line| Some(&line[line.rfind(start)?..]));
+    line.unwrap_or_else(|| panic!("no `{start}` in: {text}")).to_owned()
+}
+
+fn log_in(laptop: &Machine, server: &Machine) {
+    laptop.ok(&format!("eggsctl login {}", server.ok("eggsctl user add ann --role reader").trim()));
+}
+
+fn give_new_address(server: &Machine) {
+    server.ok("ip addr del 10.77.0.1/24 dev eth0 && ip addr add 10.77.0.9/24 dev eth0");
+}
+
+/// Checks that the laptop's login works at the server's new address, and follows the advice that stores that address.
+fn follow_to_new_address(laptop: &Machine, sum: &str) {
+    assert_eq!(laptop.ok("eggsctl cat /f --shuckle 10.77.0.9:5000 | cksum"), sum);
+    let said = laptop.run("eggsctl ls / --timeout 1500ms").code(3).stderr;
+    laptop.ok(&command_in(&said, "eggsctl login").replace("HOST:PORT", "10.77.0.9:5000"));
+    assert_eq!(laptop.ok(READ), sum);
+}
+
+fn a_host_gets_a_new_address(options: &str) {
+    let site = Site::new();
+    let (server, laptop) = (site.machine("server", 1), site.machine("laptop", 2));
+    server.init(options);
+    let sum = server.store();
+    log_in(&laptop, &server);
+    server.ok("systemctl stop eggsfs.target");
+    give_new_address(&server);
+    server.ok("systemctl start eggsfs.target");
+    server.ok("grep 'does not have the address that it advertises' /run/*.log");
+
+    server.refused(&format!("eggsctl host init {options}"), "add --advertise");
+    let said = server.run("eggsctl status --timeout 1500ms").code(3).stderr;
+    server.ok(&command_in(&said, "eggsctl host init"));
+    server.ok("! grep -r 10.77.0.1 /etc/eggsfs");
+    server.assert_whole(&sum, 3);
+    follow_to_new_address(&laptop, &sum);
+}
+
+#[test]
+fn one_process_gets_a_new_address() {
+    a_host_gets_a_new_address(ONE_PROCESS);
+}
+
+#[test]
+fn five_services_get_a_new_address() {
+    a_host_gets_a_new_address(&format!("--replicas 1 {DISKS}"));
+}
+
+#[test]
+fn up_gets_a_new_address_and_another_cluster_gets_no_login() {
+    let site = Site::new();
+    let (server, laptop) = (site.machine("server", 1), site.machine("laptop", 2));
+    let up = "eggsctl up --data /srv/up --listen 0.0.0.0:5000 --closed --advertise";
+    server.ok(&format!("{up} 10.77.0.1 -d >&2"));
+    let sum = server.store();
+    log_in(&laptop, &server);
+    server.ok("eggsctl down --data /srv/up");
+    give_new_address(&server);
+
+    server.ok(&format!("({up} 10.77.0.1 > /run/up.log 2>&1 & echo $! > /run/up.pid)"));
+    until("the start names the next step", TOO_LONG, || {
+        server.ok("cat /run/up.log").contains("start again with --advertise").then_some(())
+    });
+    server.ok("kill $(cat /run/up.pid)");
+    until("it has ended", TOO_LONG, || {
+        (server.run("readlink /proc/$(cat /run/up.pid)/exe").code != Some(0)).then_some(())
+    });
+    server.ok(&format!("{up} 10.77.0.9 -d >&2"));
+    follow_to_new_address(&laptop, &sum);
+
+    server.ok("eggsctl up -d --data /srv/other --listen 10.77.0.9:6000 --closed >&2");
+    laptop.refused("eggsctl ls / --shuckle 10.77.0.9:6000", "your login is for another cluster");
+}
+
+/// Removes all that the system disk had. The user of the services gets another id, as the drives' old owner shows.
+fn reinstall(server: &Machine) {
+    server.ok("systemctl stop eggsfs.target && chown -R 4321:4321 /srv/0 /srv/1 /srv/2");
+    server.ok("rm -r /etc/eggsfs /etc/systemd/system/eggs* /var/lib/eggsfs /run/home/.config");
+    // The package makes this directory.
+    server.ok("install -d -m750 -o eggsfs -g eggsfs /var/lib/eggsfs");
+}
+
+const NOTHING_IS_SET_UP: &str = r#"test ! -e /etc/eggsfs && test -z "$(ls -A /var/lib/eggsfs)""#;
+
+#[test]
+fn a_reinstalled_system_is_told_to_restore() {
+    let site = Site::new();
+    let (server, laptop) = (site.machine("server", 1), site.machine("laptop", 2));
+    server.init(ONE_PROCESS);
+    let sum = server.store();
+    log_in(&laptop, &server);
+    server.ok("eggsctl backup now && cp /var/lib/eggsfs/secret /run/saved-secret");
+    reinstall(&server);
+
+    let restore = "eggsctl restore /srv/0 /srv/1 /srv/2 --data";
+    server.refused(&format!("eggsctl host init {ONE_PROCESS} --dry-run"), restore);
+    server.refused("eggsctl up --data /srv/up --disk /srv/0 /srv/1 /srv/2", restore);
+    server.refused(
+        "eggs-host --data /srv/own --disk /srv/0:FLASH --disk /srv/1:FLASH --disk /srv/2:FLASH",
+        restore,
+    );
+    let said = server.run(&format!("eggsctl host init {ONE_PROCESS}")).code(1).stderr;
+    server.ok(&format!("{NOTHING_IS_SET_UP} && test ! -e /srv/up && test ! -e /srv/own"));
+
+    server.ok(&format!("{} --secret-file /run/saved-secret --yes", command_in(&said, "eggsctl restore")));
+    server.init(ONE_PROCESS);
+    server.ok("eggsctl gc run");
+    server.assert_whole(&sum, 3);
+    assert_eq!(laptop.ok(READ), sum);
+}
+
+#[test]
+fn disks_of_another_cluster_join_nothing_and_are_restored_without_the_secret() {
+    let site = Site::new();
+    let (server, other) = (site.machine("server", 1), site.machine("other", 2));
+    server.init(ONE_PROCESS);
+    let sum = server.store();
+    server.ok("eggsctl backup now");
+    reinstall(&server);
+
+    other.init(ONE_PROCESS);
+    other.ok(
+        "eggsctl up -d --data /srv/up --listen 127.0.0.1:6000 --disk /srv/8 && eggsctl down --data /srv/up",
+    );
+    other.refused("eggsctl disk add /srv/8", "eggsctl restore /srv/8 --data DIRECTORY");
+    let join = format!("eggsctl host join {} {DISKS}", other.ok("eggsctl host invite").trim());
+    let said = server.run(&join).code(1).stderr;
+    server.ok(NOTHING_IS_SET_UP);
+
+    let next = server.ok(&format!("{} --yes", command_in(&said, "eggsctl restore")));
+    server.ok(&command_in(&next, "eggsctl host init"));
+    server.ok("eggsctl gc run");
+    server.assert_whole(&sum, 3);
+}
+
+#[test]
+fn a_host_that_advertises_a_name_is_reached_by_ipv4_and_ipv6() {
+    let site = Site::new();
+    let (server, laptop) = (site.machine("server", 1), site.machine("laptop", 2));
+    server.ok("ip addr add fd77::1/64 dev eth0 nodad && echo 10.77.0.1 server >> /etc/hosts");
+    laptop.ok("ip addr add fd77::2/64 dev eth0 nodad && echo fd77::1 server >> /etc/hosts");
+    server.init(ONE_PROCESS);
+    server.ok("grep 'advertise = \"server:5000\"' /etc/eggsfs/host.toml");
+    let sum = server.store();
+    log_in(&laptop, &server);
+    assert_eq!(laptop.ok(READ), sum);
+    assert_eq!(laptop.ok("eggsctl cat /f --shuckle 10.77.0.1:5000 | cksum"), sum);
+}
