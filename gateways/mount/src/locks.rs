@@ -3,6 +3,7 @@
 //! As with names, the part that has an event steps the core under a mutex. `jobs` has the work that the core asks for, and `leases` the
 //! mount's leases. A call that waits for the holder of a lock has no deadline, and ends when its program gets a signal.
 
+mod expiry;
 mod jobs;
 mod leases;
 

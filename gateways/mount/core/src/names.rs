@@ -61,7 +61,7 @@ pub use following::OpenVersion;
 use listing::Listing;
 use listing_cache::Kept;
 use locked::Locked;
-pub use locked::{Doubted, Lockable};
+pub use locked::{BelievedDirectory, Doubted, Lockable};
 use lookup_open::LookUp;
 use lookup_prefetch::Nearby;
 use moved::Moved;
@@ -387,6 +387,11 @@ impl Names {
 
     pub fn node_of(&self, directory: InodeId) -> Option<NodeId> {
         self.nodes.of_inode(View::Now, directory)
+    }
+
+    /// Passes the limit of the nodes through `scale`, for hosts with little memory.
+    pub fn scale_memory(&mut self, scale: fn(usize) -> usize) {
+        self.nodes.count_max = scale(self.nodes.count_max);
     }
 
     /// How long the kernel believes a name.

@@ -60,6 +60,12 @@ impl Offer {
         self.minor >= 34
     }
 
+    /// Whether the kernel can be told to look a name up again without dropping it. Linux says so since 6.5.
+    pub(super) fn can_expire_names(self) -> bool {
+        let is_hidden = std::env::var_os("EGGS_TEST_NO_EXPIRE_ONLY").is_some();
+        self.flags & InitFlags::FUSE_HAS_EXPIRE_ONLY.bits() != 0 && !is_hidden
+    }
+
     /// The request that has made the offer: a `fuse_in_header` and a `fuse_init_in`.
     pub(super) fn request(self) -> Vec<u8> {
         const INIT: u32 = 26;

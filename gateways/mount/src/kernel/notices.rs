@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use eggs_mount_core::names::Doubted;
+use bytes::Bytes;
 use eggs_mount_core::{NodeId, Notice};
 
 use crate::kernel::{Notifier, Session};
@@ -19,8 +19,20 @@ const NOTICES_MAX: usize = 1024;
 
 type Job = Box<dyn FnOnce(&Notifier) + Send>;
 
+/// A way to make the kernel ask again after the grant of a lock.
+#[derive(Debug)]
+pub(crate) enum Invalidation {
+    /// The kernel looks the name up again at its next use. It needs [`Notices::can_expire_names`].
+    Expire { parent: NodeId, name: Bytes },
+    /// The kernel drops the name. That detaches the mounts below it, and working directories there lose their paths.
+    Forget { parent: NodeId, name: Bytes },
+    /// The kernel keeps the names of the node, and drops its attributes.
+    Attributes(NodeId),
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
+    can_expire_names: OnceLock<bool>,
     names: OnceLock<Sender<Job>>,
     waiting: Arc<AtomicUsize>,
     /// Has at most one job for each request that waits, and for each publication that has met another one.
@@ -48,6 +60,7 @@ fn start(name: &str, kernel: Notifier) -> Sender<Job> {
 impl Notices {
     /// Begins to tell the kernel. What was to be sent before is lost.
     pub fn begin(&self, session: &Session) {
+        self.can_expire_names.get_or_init(|| session.connection.offer.can_expire_names());
         self.names.get_or_init(|| start("eggs-notices", session.notifier()));
         self.pages.get_or_init(|| start("eggs-pages", session.notifier()));
     }
@@ -68,12 +81,23 @@ impl Notices {
         }));
     }
 
-    /// Returns when the kernel will look these names up again, or after `patience`.
-    pub async fn expire(&self, doubted: Vec<Doubted>, patience: Duration) {
-        let Some(names) = self.names.get().filter(|_| !doubted.is_empty()) else { return };
+    pub fn can_expire_names(&self) -> bool {
+        self.can_expire_names.get() == Some(&true)
+    }
+
+    /// Returns when the kernel has had all of `invalidations`, or after `patience`.
+    pub async fn invalidate(&self, invalidations: Vec<Invalidation>, patience: Duration) {
+        let Some(names) = self.names.get().filter(|_| !invalidations.is_empty()) else { return };
         let (done, is_done) = channel::<()>();
         let _ = names.send(Box::new(move |kernel| {
-            doubted.iter().for_each(|name| drop(kernel.expire(name)));
+            for invalidation in invalidations {
+                // The kernel may have forgotten the name or the node already.
+                let _ = match invalidation {
+                    Invalidation::Expire { parent, name } => kernel.expire(parent, &name),
+                    Invalidation::Forget { parent, name } => kernel.forget(parent, &name),
+                    Invalidation::Attributes(node) => kernel.drop_pages(node, None),
+                };
+            }
             drop(done);
         }));
         let _ = tokio::task::spawn_blocking(move || is_done.recv_timeout(patience)).await;

@@ -11,7 +11,6 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use eggs_mount_core::NodeId;
-use eggs_mount_core::names::Doubted;
 use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_point::{Mounted, SUBTYPE};
 use fuser::{BackgroundSession, INodeNo, MountOption, SessionACL};
@@ -223,14 +222,9 @@ impl Notifier {
         self.notifier.inval_entry(INodeNo(parent.0), OsStr::from_bytes(name))
     }
 
-    /// Before Linux 6.2 a name can only be forgotten, which would take a directory from the programs that are in it.
-    pub fn expire(&self, Doubted { parent, name, is_directory }: &Doubted) -> io::Result<()> {
-        match self.notifier.expire_entry(INodeNo(parent.0), OsStr::from_bytes(name)) {
-            Err(error) if error.raw_os_error() == Some(libc::ENOTSUP) && !is_directory => {
-                self.forget(*parent, name)
-            }
-            expired => expired,
-        }
+    /// Makes the kernel look a name up again at its next use. This fails unless the kernel has `FUSE_HAS_EXPIRE_ONLY`.
+    pub fn expire(&self, parent: NodeId, name: &[u8]) -> io::Result<()> {
+        self.notifier.expire_entry(INodeNo(parent.0), OsStr::from_bytes(name))
     }
 
     /// Makes the size that the kernel has cached at least `size`, and drops the other attributes.

@@ -98,7 +98,7 @@ impl Mount {
                 for directory in directories {
                     self.cluster.client.settle(directory, number).await?;
                 }
-                self.expire_names().await;
+                self.expire_names().await?;
                 self.refresh_covered(key, node).await?;
             }
             Job::Refresh { node, grant: None } => self.refresh_covered(key, node).await?,
@@ -160,13 +160,6 @@ impl Mount {
             .await?;
         let nodes: BTreeSet<NodeId> = self.covered(key).into_iter().chain([node]).collect();
         join_all(nodes.into_iter().map(|node| self.refresh(node))).await.into_iter().collect()
-    }
-
-    /// Makes the kernel look names up again. A busy directory delays that, but no longer than the kernel believes names anyway (MT-8).
-    async fn expire_names(&self) {
-        let _turn = self.locks().expiring.lock().await;
-        let (doubted, believed) = self.names().doubt_all();
-        self.notices.expire(doubted, believed.min(self.locks().grace)).await;
     }
 
     /// If the range was only kept, programs notice nothing unless they have written something that is not published.

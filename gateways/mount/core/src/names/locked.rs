@@ -10,6 +10,7 @@ use bytes::Bytes;
 use eggs_proto::InodeId;
 
 use super::Names;
+use super::dot_eggs::is_special;
 use super::nodes::Node;
 use crate::attributes::View;
 use crate::locks::family::Family;
@@ -41,6 +42,15 @@ pub struct Doubted {
     pub parent: NodeId,
     pub name: Bytes,
     pub is_directory: bool,
+}
+
+/// A directory that the kernel has cached under a name, and that the mount must look up in the kernel's place.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BelievedDirectory {
+    pub parent: NodeId,
+    pub place: NameInDir,
+    pub node: NodeId,
+    pub inode: InodeId,
 }
 
 impl Node {
@@ -147,5 +157,21 @@ impl Names {
             Some(Doubted { parent: self.nodes.of_inode(View::Now, directory)?, name, is_directory })
         };
         (named.into_iter().filter_map(doubt).collect(), believed)
+    }
+
+    /// Notes that the kernel goes on believing a doubted directory, so that the next grant doubts it again. Returns `None` for the
+    /// directories of `.eggs` that the cluster does not have.
+    pub fn keep_believing(&mut self, doubted: &Doubted) -> Option<BelievedDirectory> {
+        let (_, directory) = self.directory(doubted.parent).ok()?;
+        let place = NameInDir { directory, name: doubted.name.clone() };
+        let node = self.nodes.at(View::Now, &place)?;
+        let inode = self.nodes.get(node).map(Node::inode).filter(|&inode| !is_special(inode))?;
+        self.nodes.named.insert(node);
+        Some(BelievedDirectory { parent: doubted.parent, place, node, inode })
+    }
+
+    /// Whether this mount has not moved or removed the directory since [`Names::keep_believing`], nor found that another host has.
+    pub fn is_still_believed(&self, directory: &BelievedDirectory) -> bool {
+        self.nodes.at(View::Now, &directory.place) == Some(directory.node)
     }
 }

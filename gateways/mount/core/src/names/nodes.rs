@@ -149,6 +149,8 @@ pub(super) struct Nodes {
     pub own: OwnNumbers,
     /// Only an exported mount collects them.
     pub sightings: Option<Vec<Sighting>>,
+    /// With more nodes than this, the kernel is asked to forget files.
+    pub count_max: usize,
     /// Where looking for nodes to give back goes on.
     looked_at: NodeId,
     /// The last change of attributes or contents of a node that is forgotten.
@@ -169,6 +171,7 @@ impl Nodes {
             named: BTreeSet::new(),
             own: OwnNumbers::default(),
             sightings: None,
+            count_max: NODES_MAX,
             looked_at: NodeId::ROOT,
             last_forgotten_change: 0,
             last_link_change: 0,
@@ -538,7 +541,7 @@ impl Nodes {
 
     /// Some files that the kernel should let go of, if it has too many. Directories stay: one that is in use would lose its name.
     pub fn too_many(&mut self) -> Vec<Notice> {
-        if self.nodes.len() <= NODES_MAX {
+        if self.nodes.len() <= self.count_max {
             return Vec::new();
         }
         let after = self.looked_at;

@@ -91,6 +91,39 @@ def rules(one, other):
         fails(errno.EAGAIN, fcntl.flock, create(f"{host}/d/g"), LOCK_EX | LOCK_NB)
 
 
+def directories(one, other):
+    """The mounts believe names for an hour."""
+    for name in "stays", "stays/early", "stays/late", "removed":
+        os.mkdir(f"{one}/{name}")
+    for name in "early", "late":
+        save(f"{one}/stays/{name}/version", "old")
+    writer, reader = create(f"{one}/lock"), create(f"{other}/lock")
+    for name in "stays/early/version", "stays/late/version", "removed", ".eggs/at":
+        os.stat(f"{other}/{name}")
+    eggs = os.open(f"{other}/.eggs", os.O_RDONLY)
+    os.chdir(f"{other}/stays")
+
+    # The second directory is replaced only after it has survived a grant.
+    for name, mode in ("early", 0o700), ("late", 0o750):
+        fcntl.flock(writer, LOCK_EX)
+        os.rename(f"{one}/stays/{name}", f"{one}/{name}.old")
+        os.mkdir(f"{one}/stays/{name}")
+        save(f"{one}/stays/{name}/version", "newer")
+        os.chmod(f"{one}/stays", mode)
+        if name == "early":
+            os.rmdir(f"{one}/removed")
+        fcntl.flock(writer, LOCK_UN)
+
+        fcntl.flock(reader, LOCK_EX)
+        # These come first, because a lookup would give a forgotten directory its path again.
+        assert os.getcwd() == f"{other}/stays"
+        assert os.readlink(f"/proc/self/fd/{eggs}") == f"{other}/.eggs"
+        assert os.stat(f"{other}/stays/{name}/version").st_size == 5
+        assert os.stat(f"{other}/stays").st_mode & 0o777 == mode
+        assert not os.path.exists(f"{other}/removed")
+        fcntl.flock(reader, LOCK_UN)
+
+
 def freshness(one, other):
     """The mounts believe names for an hour."""
     for name in "f", "gone", "grows", "data":

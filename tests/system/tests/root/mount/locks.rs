@@ -63,6 +63,26 @@ fn a_holder_sees_what_the_one_before_has_changed() {
 }
 
 #[test]
+fn a_holder_sees_replaced_directories_and_keeps_the_others() {
+    passes::<2>("directories");
+}
+
+/// The mount hides `FUSE_HAS_EXPIRE_ONLY` from itself. The soak runs the tests above on a kernel that really lacks it.
+#[test]
+fn holders_see_changes_without_the_expiry_of_names() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl().with_variables(&[("EGGS_TEST_NO_EXPIRE_ONLY", "1".to_owned())]);
+    let mounts =
+        ["0", "1"].map(|name| MountedDirectory::start_by(&ctl, &folder.path().join(name), "/", PATIENT));
+    for function in ["directories", "freshness"] {
+        run(&mut python(function, &mounts), b"", 3 * TOO_LONG).ok();
+    }
+    mounts.into_iter().for_each(MountedDirectory::stop);
+    up.stop();
+}
+
+#[test]
 fn every_way_to_read_sees_the_whole_file_under_a_lock() {
     passes::<2>("ways_to_read");
 }
