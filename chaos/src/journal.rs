@@ -9,6 +9,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::SystemTime;
 
 use eggs_chaos_core::{Line, Record};
+use eggs_mount_point::RotatingLog;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +27,7 @@ pub enum LogPlace {
 /// The log of one mount.
 #[derive(Debug)]
 pub(crate) struct Log {
-    file: Option<File>,
+    file: Option<RotatingLog>,
     /// It gets the lines if there is no file, and is dropped when the mount has ended.
     terminal: Option<SyncSender<String>>,
     /// Whether every request is logged.
@@ -47,14 +48,17 @@ impl Log {
             Some(LogPlace::File(path)) => Some(path.clone()),
             Some(LogPlace::Directory(path)) => Some(path.join(format!("{client}.log"))),
         };
-        let file = path.map(|path| open(&path, File::options().append(true))).transpose()?;
+        let open_log = |path: PathBuf| {
+            open(&path, File::options().append(true)).map(|file| RotatingLog::new(file, &path))
+        };
+        let file = path.map(open_log).transpose()?;
         Ok(Log { file, terminal, debug, lost: 0 })
     }
 
     fn write(&mut self, text: &str) {
         if let Some(file) = &mut self.file {
             // A full disk loses the log, and no request.
-            let _ = file.write_all(
+            let _ = file.append(
                 format!("{} {text}\n", humantime::format_rfc3339_millis(SystemTime::now())).as_bytes(),
             );
         } else if let Some(terminal) = &self.terminal {

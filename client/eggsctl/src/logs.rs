@@ -1,12 +1,15 @@
 //! Logs. Commands print none without `-v`. `up` logs to a file in its data directory, but only once the cluster has
-//! started and it is certain that the directory is ours. A mount in the background has a file, too.
+//! started and it is certain that the directory is ours. A mount in the background has a file, too. These files are
+//! rotated while they are written.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use eggs_daemon::logging;
+use eggs_mount::RotatingLog;
 use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -15,9 +18,10 @@ use tracing_subscriber::{Layer as _, fmt};
 
 /// The log is held in memory until it has a file, at most this much of it.
 const HELD_BYTES_MAX: usize = 256 << 10;
-/// A log longer than this is set aside when `up` starts.
-const LOG_BYTES_MAX: u64 = 16 << 20;
 const LOG_VARIABLE: &str = "EGGS_LOG";
+
+/// Whether standard error goes to the log file, so that it must follow a rotation.
+static IS_STDERR_IN_LOG: AtomicBool = AtomicBool::new(false);
 
 /// Logs of every command but `up` and `mount`: to standard error, as much as asked for.
 pub fn start(verbose: u8) {
@@ -76,10 +80,11 @@ fn filter_or(usual: &str) -> EnvFilter {
 
 /// Closes our output, since a program that waits for its end must not wait for the end of the cluster, or of a mount.
 pub fn leave_terminal(log: &Path) -> io::Result<()> {
-    let log = File::options().append(true).open(log)?;
+    let log = File::options().create(true).append(true).open(log)?;
     let nothing = File::options().write(true).open("/dev/null")?;
     io::stdout().flush()?;
     rustix::stdio::dup2_stderr(&log)?;
+    IS_STDERR_IN_LOG.store(true, Relaxed);
     rustix::stdio::dup2_stdout(&nothing)?;
     Ok(())
 }
@@ -91,7 +96,7 @@ pub struct LogFile(Arc<Mutex<Sink>>);
 #[derive(Debug)]
 enum Sink {
     Held(Vec<u8>),
-    File(File),
+    File(RotatingLog),
 }
 
 impl Default for Sink {
@@ -101,20 +106,15 @@ impl Default for Sink {
 }
 
 impl LogFile {
-    /// From now on, logs to a file. If that is long, it is renamed to `NAME.1` first.
+    /// Sends the log to a file from now on. Whenever the file gets too long, it is renamed to `NAME.1`.
     pub fn go_on_in(&self, path: &Path) -> io::Result<()> {
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;
         }
-        if std::fs::metadata(path).is_ok_and(|found| found.len() > LOG_BYTES_MAX) {
-            let mut old = path.as_os_str().to_owned();
-            old.push(".1");
-            std::fs::rename(path, old)?;
-        }
-        let mut file = OpenOptions::new().create(true).append(true).open(path)?;
+        let mut file = RotatingLog::new(OpenOptions::new().create(true).append(true).open(path)?, path);
         let mut sink = self.0.lock();
         if let Sink::Held(held) = &*sink {
-            file.write_all(held)?;
+            file.append(held)?;
         }
         *sink = Sink::File(file);
         Ok(())
@@ -130,7 +130,12 @@ impl Write for LogFile {
                 }
                 Ok(bytes.len())
             }
-            Sink::File(file) => file.write_all(bytes).map(|()| bytes.len()),
+            Sink::File(file) => {
+                if file.append(bytes)? && IS_STDERR_IN_LOG.load(Relaxed) {
+                    rustix::stdio::dup2_stderr(&*file)?;
+                }
+                Ok(bytes.len())
+            }
         }
     }
 

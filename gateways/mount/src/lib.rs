@@ -54,6 +54,8 @@ mod read;
 mod sightings;
 mod write;
 
+#[doc(hidden)]
+pub use eggs_mount_point::RotatingLog;
 pub use eggs_mount_point::{Mounted, Unfit, full, is_dead, split_source, this_host, unmount, users};
 pub use options::{MoreOptions, Options, ReadTime, Stage};
 pub use process::guard::guard;
@@ -62,7 +64,7 @@ pub use process::held::HeldConnection;
 pub use process::manager::{ServiceManager, receive, send};
 pub use process::mountpoint::{outside_mounts, prepare};
 pub use process::pending::PendingMount;
-pub use process::record::{Progress, Running};
+pub use process::record::{LoginRejection, Progress, Running};
 pub use process::remount::remount;
 pub use process::supervisor::{LOST, keep_mounted, keep_running, stay_alive, supervise, terminate};
 pub use process::umount::{UmountError, umount};

@@ -258,6 +258,26 @@ impl Drop for Detached<'_> {
 }
 
 #[test]
+fn the_log_is_rotated_while_the_cluster_runs() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let detached = Detached(&data);
+    let ready = up(&data, &["--detach"]).ok().text();
+    let ctl = Ctl::new(ready.split("http://").nth(1).unwrap().split('/').next().unwrap());
+    let log = data.join("log/eggsctl.log").canonicalize().unwrap();
+    fs::File::options().write(true).open(&log).unwrap().set_len(17 << 20).unwrap();
+    // The audit log has a line for a new user.
+    ctl.add_user("ann", "reader");
+    let stderr = format!("/proc/{}/fd/2", detached.pid().unwrap().as_raw_nonzero());
+    until("the log and standard error are in a new file", TOO_LONG, || {
+        let is_short = fs::metadata(&log).ok()?.len() < 1 << 20;
+        (is_short && fs::read_to_string(&log).ok()?.contains("ann") && fs::read_link(&stderr).ok()? == log)
+            .then_some(())
+    });
+    assert!(fs::metadata(data.join("log/eggsctl.log.1")).unwrap().len() >= 17 << 20);
+}
+
+#[test]
 fn in_the_background() {
     let folder = scratch();
     let data = folder.path().join("data with 'blanks'");

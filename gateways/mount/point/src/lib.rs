@@ -1,9 +1,11 @@
-//! Mountpoints of this host: the kernel's table of mounts, checks of a place, and unmounting.
+//! Mountpoints of this host: the kernel's table of mounts, checks of a place, and unmounting. It also has the log file of a
+//! background process.
 //!
 //! This is all that the mount of a cluster and `eggsctl chaos` have in common.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
+mod log;
 mod table;
 
 use std::io;
@@ -16,6 +18,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
+pub use log::{LOG_BYTES_MAX, RotatingLog};
 pub use table::{GUARD, Mounted, SUBTYPE, split_source};
 
 /// Unmounts for users who are not root; of the Debian package fuse3.

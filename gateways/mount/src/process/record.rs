@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use eggs_client::MountWarnings;
 use eggs_mount_point::Mounted;
+use eggs_proto::ClusterId;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
@@ -33,6 +34,8 @@ pub(crate) const STORED: &str = "stored";
 const SOCKET: &str = "socket";
 /// That of the warnings. Its lines: whether closers are unknown, the number of unfinished files, and their paths.
 const WARNINGS: &str = "warnings";
+/// The extension of a file that exists while the cluster rejects the mount's login. It has the cluster's id in one line, and then the problem.
+const LOGIN: &str = "login";
 
 /// The record of this process. It goes when it is dropped.
 #[derive(Debug)]
@@ -61,6 +64,16 @@ pub struct Running {
     path: PathBuf,
     /// The record. It can be read when it has no name any more.
     file: File,
+}
+
+/// A cluster's rejection of the login of a mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LoginRejection {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// A description that names the user and the login's file.
+    pub problem: String,
 }
 
 /// How far a mount process is with its end.
@@ -130,9 +143,22 @@ impl Record {
     pub fn warn(&self, warnings: &MountWarnings) -> io::Result<()> {
         let mut text = format!("{}\n{}\n", warnings.closers_unknown, warnings.unfinished_count);
         text.extend(warnings.unfinished.iter().map(|path| path.replace(char::is_control, " ") + "\n"));
+        self.replace_file(WARNINGS, &text)
+    }
+
+    /// Records why the cluster rejects the mount's login, or that it accepts the login.
+    pub fn note_login(&self, cluster: ClusterId, rejection: Option<&str>) -> io::Result<()> {
+        match rejection {
+            Some(rejection) => self.replace_file(LOGIN, &format!("{cluster}\n{rejection}")),
+            None => std::fs::remove_file(self.path.with_extension(LOGIN))
+                .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }),
+        }
+    }
+
+    fn replace_file(&self, extension: &str, text: &str) -> io::Result<()> {
         let new = self.path.with_extension("new");
         std::fs::write(&new, text)?;
-        std::fs::rename(new, self.path.with_extension(WARNINGS))
+        std::fs::rename(new, self.path.with_extension(extension))
     }
 
     fn write(&self, waiting: usize, errors: u64, last_error: Option<&str>, end: &str) -> io::Result<()> {
@@ -161,6 +187,7 @@ impl Drop for Record {
 fn remove(record: &Path) {
     let _ = std::fs::remove_file(record.with_extension(SOCKET));
     let _ = std::fs::remove_file(record.with_extension(WARNINGS));
+    let _ = std::fs::remove_file(record.with_extension(LOGIN));
     let _ = std::fs::remove_file(record);
 }
 
@@ -209,6 +236,13 @@ impl Running {
         warnings.unfinished_count = lines.next().and_then(|count| count.parse().ok()).unwrap_or(0);
         warnings.unfinished = lines.map(str::to_owned).collect();
         warnings
+    }
+
+    /// Describes the problem if the cluster rejects the mount's login. Such a mount cannot report that to the registry.
+    pub fn login_rejection(&self) -> Option<LoginRejection> {
+        let text = std::fs::read_to_string(self.path.with_extension(LOGIN)).ok()?;
+        let (cluster, problem) = text.split_once('\n')?;
+        Some(LoginRejection { cluster: cluster.to_owned(), problem: problem.to_owned() })
     }
 
     /// Whether it has made this mount, or the one of which this is a copy.

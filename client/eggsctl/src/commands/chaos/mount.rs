@@ -133,6 +133,8 @@ impl Serve {
         }
         let mount = |mountpoint: &Path| {
             let mut command = eggsctl(context, &["mount", "--foreground"], true);
+            // The mount's standard error is a file without a name, which cannot be rotated. Chaos reads only the final error from it.
+            command.env("EGGS_LOG", "off");
             command.arg("--").arg(mountpoint).arg(&self.path);
             command
         };
