@@ -12,7 +12,7 @@
 //! - **CL-1** A reader gets only what was checked against a CRC of the metadata: cells when they come in, and
 //!   rebuilt cells again after rebuilding.
 //! - **CL-2** A span of (D, P) blocks can be read as long as every requested stripe has any D intact cells.
-//! - **CL-3** A read fetches only cells of stripes that its range touches, and each cell at most once. It
+//! - **CL-3** A read fetches only cells of stripes that its range touches, and receives each cell at most once. It
 //!   fetches parity cells only if a data cell does not arrive in time.
 //! - **CL-4** A span is certified only with one proof for each of its blocks, each from the block service
 //!   where the block was last placed.
@@ -52,7 +52,7 @@
 //! - **CL-32** The pieces of a file, its lenders and the length of its chain are bounded, however many versions came before it.
 //! - **CL-33** A writer lists a lender of another shard before it asks for the loan, and has the loan before a piece names the lender.
 //! - **CL-34** Part of a cell is returned only if its CRC, with those that came for the rest of the cell, gives the CRC of the metadata. A part
-//!   is rebuilt only from D + 1 such parts that agree with each other.
+//!   is rebuilt only from D + 1 such parts that agree with each other. Only a salvage accepts D parts, where no more are left.
 //! - **CL-40** While all shards answer, a quota refuses only what grows, and only by a count that began after it was asked for.
 //! - **CL-50** A client answers from a shared hold only while it trusts the lease, and only what the shard would answer.
 //! - **CL-51** A reply is kept only if its directory was held from before the read, and no recall and no write of the client itself has

@@ -18,9 +18,11 @@ use crate::span::{Body, StoredBlock, StoredSpan};
 
 mod assemble;
 mod part;
+mod salvage;
 
 pub use assemble::take_bytes;
 pub use part::{CellPart, Substitutes};
+pub use salvage::{DamagedStripe, SalvageGoal};
 
 /// A range of a block that should be fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,6 +99,8 @@ enum Rank {
     Avoided,
     /// Asked, and has not answered for a while.
     Late,
+    /// The block service has found damage in the block. Its other cells may be intact, so they are fetched one by one if needed.
+    Corrupt,
     Failed,
 }
 
@@ -280,6 +284,7 @@ impl ReadSpan {
 
     fn fail(&mut self, pending: Pending, failure: FetchFailure) {
         let Body::Blocks { layout, .. } = self.span.body else { return };
+        let is_corrupt = failure == FetchFailure::Damaged(Damage::Corrupt);
         let words = match failure {
             FetchFailure::Damaged(damage) => {
                 self.report(pending.block, damage);
@@ -288,10 +293,13 @@ impl ReadSpan {
             FetchFailure::Refused(why) | FetchFailure::Unreachable(why) => why,
         };
         self.why.insert(pending.block, words);
-        self.ranks[pending.block] = Rank::Failed;
+        let rank = &mut self.ranks[pending.block];
+        *rank = (*rank).max(if is_corrupt { Rank::Corrupt } else { Rank::Failed });
+        // A block service rejects a whole fetch for one corrupt page, and does not say which cell has it (CL-2).
+        let state = if is_corrupt && pending.stripes.len() > 1 { Cell::Unasked } else { Cell::Bad };
         for stripe in pending.stripes {
             let at = self.at(layout, stripe, pending.block);
-            self.cells[at] = Cell::Bad;
+            self.cells[at] = state.clone();
         }
         self.advance(layout);
     }
@@ -444,7 +452,7 @@ impl ReadSpan {
         asks.sort_unstable();
         let span = self.span.clone();
         let Body::Blocks { blocks, .. } = &span.body else { return };
-        for run in asks.chunk_by(|a, b| a.0 == b.0 && a.1 + 1 == b.1) {
+        for run in asks.chunk_by(|a, b| a.0 == b.0 && a.1 + 1 == b.1 && self.ranks[a.0] != Rank::Corrupt) {
             let (block, first) = run[0];
             let id = self.next_fetch;
             self.next_fetch += 1;

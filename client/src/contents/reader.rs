@@ -4,6 +4,7 @@ mod ahead;
 pub(crate) mod known;
 mod pieces;
 mod resume;
+mod salvage;
 pub(crate) mod stream;
 
 use futures_util::future::BoxFuture;

@@ -40,6 +40,13 @@ pub(crate) enum Chunk {
 }
 
 impl Chunk {
+    pub fn length(&self) -> u64 {
+        match self {
+            Chunk::Bytes(bytes, _) => bytes.len() as u64,
+            Chunk::Hole(length) => *length,
+        }
+    }
+
     pub fn sum(&self) -> Crc {
         match self {
             Chunk::Bytes(bytes, Some(crc)) => Crc::new(*crc, bytes.len() as u64),

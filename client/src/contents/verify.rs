@@ -237,7 +237,12 @@ impl Client {
                     Some(Err(FetchFailure::Damaged(damage))) => {
                         given_up[n] = damage != Damage::Corrupt;
                         verified.damaged(span, n, &blocks[n], damage, &mut damaged);
-                        None
+                        match damage {
+                            Damage::Corrupt => {
+                                Some(self.fetch_cells_singly(n, &blocks[n], cell, stripes.clone()).await)
+                            }
+                            Damage::Missing => None,
+                        }
                     }
                     Some(Err(FetchFailure::Refused(why) | FetchFailure::Unreachable(why))) => {
                         given_up[n] = true;
@@ -262,6 +267,23 @@ impl Client {
                 self.shared.report(file, &BadBlock { index, service, block, damage });
             }
         }
+    }
+
+    /// Fetches the cells of a corrupt block one by one, because the intact ones still count (CL-2). Zeros stand in for the others, and
+    /// fail the check of their CRCs.
+    async fn fetch_cells_singly(
+        &self,
+        index: usize,
+        block: &StoredBlock,
+        cell: usize,
+        stripes: Range<usize>,
+    ) -> VecDeque<Bytes> {
+        let mut pieces = VecDeque::new();
+        for stripe in stripes {
+            let fetched = self.verify_fetch(index, block, cell, stripe..stripe + 1).await;
+            pieces.extend(fetched.unwrap_or_else(|_| vec![vec![0; cell].into()]));
+        }
+        pieces
     }
 
     async fn verify_fetch(

@@ -67,6 +67,25 @@ impl CellPart {
         Some((range.start / cell_size..range.end.div_ceil(cell_size)).map(part).collect())
     }
 
+    /// The parts of at most `length` bytes that make up the cell of block `index` in a stripe.
+    pub(super) fn split_cell(
+        layout: Layout,
+        blocks: &[StoredBlock],
+        index: usize,
+        stripe: usize,
+        length: usize,
+    ) -> Vec<CellPart> {
+        let StoredBlock { service, block, .. } = blocks[index];
+        let cell_size = layout.cell_size();
+        let part = |within: usize| {
+            let offset = (stripe * cell_size + within) as u32;
+            let fetch =
+                Fetch { id: 0, index, service, block, offset, length: length.min(cell_size - within) as u32 };
+            CellPart { fetch, cell_size: cell_size as u32, cell_crc: blocks[index].cell_crcs[stripe] }
+        };
+        (0..cell_size).step_by(length).map(part).collect()
+    }
+
     /// What can be fetched in place of this part of `span`. `None`: too few other block services are good.
     pub fn substitutes(
         &self,

@@ -347,3 +347,65 @@ fn a_part_follows_from_parts_of_other_cells_that_agree() {
         }
     }
 }
+
+/// CL-2.
+#[test]
+fn blocks_that_are_corrupt_in_different_stripes_are_read_cell_by_cell() {
+    for (data, parity) in [(1, 1), (2, 1)] {
+        let disk = disk(100_000, data, parity, 4096);
+        let mut read = ReadSpan::new(disk.span.clone(), 0..100_000, |_| true, 0);
+        let end = loop {
+            match read.poll().unwrap() {
+                // Block n is corrupt in stripe n.
+                ReadStep::Fetch(fetch)
+                    if (fetch.offset..fetch.offset + fetch.length).contains(&(fetch.index as u32 * 4096)) =>
+                {
+                    read.failed(fetch.id, FetchFailure::Damaged(Damage::Corrupt));
+                }
+                ReadStep::Fetch(fetch) => read.fetched(fetch.id, vec![disk.fetch(&fetch)]),
+                ReadStep::Report(_) => {}
+                end => break end,
+            }
+        };
+        let ReadStep::Done(bytes) = end else { panic!("{data}+{parity}: {end:?}") };
+        assert!(bytes.concat() == disk.plain);
+    }
+}
+
+/// Salvages a span of one stripe without the pages for which `is_bad(block, page)`. Returns the numbers of the missing pages.
+fn missing_pages(disk: &Disk, goal: SalvageGoal, is_bad: impl Fn(usize, usize) -> bool) -> Vec<u32> {
+    let whole = 0..disk.span.size;
+    let mut stripe = DamagedStripe::all(&disk.span, &whole).next().unwrap();
+    for index in 0..disk.blocks.len() {
+        for (_, part) in
+            stripe.page_fetches(index).iter().enumerate().filter(|(page, _)| !is_bad(index, *page))
+        {
+            stripe.add_page(part, disk.fetch(&part.fetch));
+        }
+    }
+    let mut missing = Vec::new();
+    for (range, bytes) in stripe.pages(&whole, goal) {
+        match bytes {
+            Some(bytes) => assert!(bytes == disk.plain[range.start as usize..range.end as usize]),
+            None => missing.push(range.start / 4096),
+        }
+    }
+    missing
+}
+
+#[test]
+fn a_salvage_loses_only_pages_that_too_few_cells_have() {
+    // Each cell has four pages. The last page of the second cell is padding.
+    let mut coded = disk(7 * 4096 - 10, 2, 1, 16_384);
+    let one_block_and_a_page = |block, page| block == 0 || (block, page) == (1, 2);
+    assert_eq!(missing_pages(&coded, SalvageGoal::Everything, one_block_and_a_page), [2, 6]);
+    assert_eq!(missing_pages(&coded, SalvageGoal::Prefix, one_block_and_a_page), [0, 1, 2, 3, 6]);
+    assert_eq!(missing_pages(&coded, SalvageGoal::Everything, |block, _| block < 2), [0, 1, 2, 4, 5, 6]);
+    assert_eq!(missing_pages(&coded, SalvageGoal::Prefix, |block, page| block == page), [0; 0]);
+    // The CRC of a complete cell exposes wrong parity.
+    coded.blocks[2][0] ^= 1;
+    assert_eq!(missing_pages(&coded, SalvageGoal::Everything, |block, page| block == page), [0]);
+
+    let mirrored = disk(4 * 4096, 1, 1, 16_384);
+    assert_eq!(missing_pages(&mirrored, SalvageGoal::Prefix, |block, page| block == page || page == 3), [3]);
+}

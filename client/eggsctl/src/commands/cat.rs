@@ -18,7 +18,8 @@ const STDIN_BYTES: usize = 256 << 10;
 
 /// Print files
 ///
-/// Contents are verified as they are read; missing or damaged blocks are rebuilt from the others.
+/// Contents are verified as they are read; missing or damaged blocks are rebuilt from the others. If a file has lost
+/// data, everything before the damage is printed, and the exit code is 1.
 #[derive(Debug, Args)]
 pub struct Cat {
     /// Start at this byte of each file
@@ -63,17 +64,13 @@ impl Cat {
 
     async fn file(&self, view: &View, path: &ClusterPath, out: &Out) -> Outcome {
         let file = view.open(path.as_bytes()).await.about(path)?;
-        let mut left = self.length.unwrap_or(u64::MAX).min(file.size().saturating_sub(self.offset));
-        if left == 0 {
+        let length = self.length.unwrap_or(u64::MAX).min(file.size().saturating_sub(self.offset));
+        if length == 0 {
             return Ok(());
         }
-        let mut stream = file.stream(self.offset);
-        while left > 0
-            && let Some(bytes) = stream.next().await.about(path)?
-        {
-            let taken = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
-            left -= taken as u64;
-            tokio::task::block_in_place(|| out.bytes(&bytes[..taken]))?;
+        let mut stream = file.stream_part(self.offset..self.offset + length).up_to_damage();
+        while let Some(bytes) = stream.next().await.about(path)? {
+            tokio::task::block_in_place(|| out.bytes(&bytes))?;
         }
         Ok(())
     }

@@ -27,6 +27,7 @@ const WIDENS_AFTER: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 struct Segment {
+    start: u64,
     length: u64,
     read: AbortOnDropHandle<Result<Vec<Chunk>>>,
     _memory: Option<ExtraMemory>,
@@ -47,6 +48,8 @@ pub struct FileStream {
     /// Of everything given out, when that began at 0.
     crc: Option<Crc>,
     failed: Option<ClientError>,
+    /// See [`FileStream::up_to_damage`].
+    reads_up_to_damage: bool,
 }
 
 impl FileStream {
@@ -63,6 +66,7 @@ impl FileStream {
             ready: VecDeque::new(),
             crc: (offset == 0).then(Crc::default),
             failed: None,
+            reads_up_to_damage: false,
             open,
         }
     }
@@ -76,6 +80,12 @@ impl FileStream {
 
     pub(crate) fn until(self, end: u64) -> FileStream {
         if end < self.end { FileStream { end, crc: None, ..self } } else { self }
+    }
+
+    /// Makes the stream return all bytes before the first damaged page, and only then fail. Otherwise it may fail several MiB earlier.
+    #[must_use]
+    pub fn up_to_damage(self) -> FileStream {
+        FileStream { reads_up_to_damage: true, ..self }
     }
 
     /// For a consumer that looks at the CRC of the whole itself.
@@ -148,7 +158,19 @@ impl FileStream {
             self.window = wide_window.min(2 * self.window);
             self.schedule().await?;
         };
-        let chunks = read.map_err(|error| self.open.corrupt(error.to_string()))??;
+        let chunks = match read.map_err(|error| self.open.corrupt(error.to_string()))? {
+            Err(error @ ClientError::DataLost { .. }) if self.reads_up_to_damage => {
+                let prefix =
+                    self.open.resolver.read_prefix(segment.start..segment.start + segment.length).await?;
+                if prefix.iter().map(Chunk::length).sum::<u64>() < segment.length {
+                    self.failed = Some(error);
+                    self.in_flight.clear();
+                    return Ok(Some(prefix));
+                }
+                prefix
+            }
+            read => read?,
+        };
         self.window = self.window.saturating_mul(2).min(self.window_max).max(self.window);
         // Before the consumer works on these, more are on their way.
         self.schedule().await?;
@@ -179,7 +201,7 @@ impl FileStream {
             let open = self.open.clone();
             let read = async move { open.resolver.read(range).await };
             let read = AbortOnDropHandle::new(tokio::spawn(read));
-            self.in_flight.push_back(Segment { length, read, _memory: memory });
+            self.in_flight.push_back(Segment { start: self.scheduled, length, read, _memory: memory });
             self.scheduled = end;
         }
         Ok(())
