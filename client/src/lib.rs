@@ -75,6 +75,8 @@ pub use connection::login::Login;
 pub use connection::visitors::PassIssuer;
 pub use contents::cached::Cached;
 #[doc(hidden)]
+pub use contents::damage::{DamageSearch, KnownDamage};
+#[doc(hidden)]
 pub use contents::eden::parked::Parked;
 pub use contents::explain::Explanation;
 pub use contents::from_peers::{AtPeer, Peer};

@@ -14,6 +14,14 @@ pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
                 .print(command);
         }
         Event::Overwriting(path) => return Failure::refused(path.display(), "overwriting it").print(command),
+        Event::Salvaged { path, missing, .. } => {
+            for range in missing {
+                let words = format!("missing: {} bytes at offset {}", range.end - range.start, range.start);
+                Failure::refused(path, words).print(command);
+            }
+            return;
+        }
+        Event::Damaged { path } => (path, "it has lost data, so it is copied again".to_owned()),
         Event::NotKept { path, lacks } => {
             (path, format!("not kept: {}", Vec::from_iter(kinds(lacks).map(|(kind, _)| kind)).join(", ")))
         }

@@ -228,6 +228,7 @@ fn advice(hint: &Hint) -> Option<&'static str> {
         Hint::ConfirmFollow => {
             "--yes makes it like the source, and keeps its files in a snapshot for 30 days"
         }
+        Hint::Salvage => "`eggsctl get --salvage` saves what is readable",
         Hint::FollowAfresh => "run the command again to make a new copy",
         _ => return None,
     })

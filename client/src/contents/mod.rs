@@ -5,6 +5,7 @@ pub(crate) mod blocks_many;
 pub(crate) mod blocks_together;
 pub(crate) mod buffers;
 pub(crate) mod cached;
+pub(crate) mod damage;
 pub(crate) mod eden;
 pub(crate) mod explain;
 pub(crate) mod extra_memory;

@@ -154,6 +154,8 @@ enum Direction {
 /// What the tasks of one copy share.
 struct Job {
     run: Run,
+    /// Checks the files that an import would keep.
+    damage: crate::damage::DamageCheck,
     bucket: Bucket,
     direction: Direction,
     /// Both count since the last [`Job::note_success`].
@@ -173,6 +175,7 @@ impl Job {
         let (memory, summary) = (Semaphore::new(MEMORY_UNITS as usize), Mutex::default());
         Job {
             run: Run::new(trees),
+            damage: crate::damage::DamageCheck::new(&trees.client, options.checksum),
             bucket: bucket.paced(),
             direction,
             server_failures: AtomicU32::new(0),

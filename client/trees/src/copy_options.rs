@@ -21,6 +21,8 @@ options! {
         no_share: bool,
         /// Reads sources in the cluster as they were at this time. An unset time is the present.
         at: Time,
+        /// Makes `get` copy the readable parts of damaged files: see [`Event::Salvaged`](crate::Event::Salvaged). Large files do not resume.
+        salvage: bool,
     }
     without setters {
         keeps_layouts: bool,

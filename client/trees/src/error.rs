@@ -79,6 +79,8 @@ pub enum Hint {
     ConfirmFollow,
     /// A new follower makes a new copy.
     FollowAfresh,
+    /// The file has lost data. [`CopyOptions::salvage`](crate::CopyOptions::salvage) copies the rest of it.
+    Salvage,
 }
 
 impl Error {
@@ -151,6 +153,7 @@ impl Error {
             ClientError::Local { what, error } => Error::io(what, error),
             ClientError::DataLost { file, offset, missing, .. } => {
                 failed(&format_args!("data lost in {file}, span at {offset}: {missing}"))
+                    .with_hint(Hint::Salvage)
             }
             ClientError::Corrupt { file, what, .. } => failed(&format_args!("{file} is corrupt: {what}")),
             ClientError::WriteFailed { what, .. } => failed(what),
@@ -176,7 +179,7 @@ impl Error {
     ) -> Error {
         match error {
             ClientError::Unreachable { tried, .. } if client.stat_inode(file).await.is_ok() => {
-                Error::refused(subject, format!("input/output error: {tried}"))
+                Error::refused(subject, format!("input/output error: {tried}")).with_hint(Hint::Salvage)
             }
             error => Error::of(subject, error),
         }

@@ -6,6 +6,7 @@
 
 pub(crate) mod files;
 mod large;
+mod salvage;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -42,7 +43,12 @@ impl Trees {
         Box::pin(async move {
             let transfer = Transfer::new(&Run::new(self));
             let view = self.client.at(options.at).with_whole_trees();
-            let downloader = Arc::new(Downloader { transfer, view, no_clobber: options.no_clobber });
+            let downloader = Arc::new(Downloader {
+                transfer,
+                view,
+                no_clobber: options.no_clobber,
+                salvage: options.salvage,
+            });
             let result = get(&downloader, sources, destination, options.recursive).await;
             downloader.transfer.finish(result)
         })
@@ -123,7 +129,7 @@ pub(crate) struct Download {
 impl GetPlan<'_> {
     /// Decides what to do with a source. A pipe, socket or device is made at once.
     async fn add(&mut self, source: &ClusterPath) -> Result {
-        let Downloader { transfer, view, no_clobber } = self.downloader;
+        let Downloader { transfer, view, no_clobber, .. } = self.downloader;
         let mut found = view.stat(source).await.about(source)?;
         if found.is_symlink()
             && let Ok(directory) = view.directory(source).await
@@ -172,12 +178,16 @@ fn report_overwriting(
 ) -> Result {
     // A directory is not overwritten.
     let Some(found) = local.symlink_metadata().ok().filter(|found| !found.is_dir()) else { return Ok(()) };
-    let there = (found.len(), found.modified().ok().map(file_time));
-    if original.is_none_or(|original| (original.size, Some(original.mtime)) != there) {
+    if original.is_none_or(|original| !looks_like(&found, original)) {
         return transfer.run.report(Event::Overwriting(shown));
     }
     transfer.summary().overwritten_same += 1;
     Ok(())
+}
+
+/// Returns whether a local file has the size and modification time of a file in the cluster.
+fn looks_like(local: &std::fs::Metadata, original: &Metadata) -> bool {
+    local.len() == original.size && local.modified().ok().map(file_time) == Some(original.mtime)
 }
 
 impl PageVisitor for Downloader {

@@ -42,6 +42,7 @@ mod checksum;
 mod contents;
 mod copy;
 mod copy_options;
+mod damage;
 mod diff;
 mod directory_paths;
 mod entries;

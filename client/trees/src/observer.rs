@@ -1,6 +1,7 @@
 //! What operations report while they run.
 
 use std::fmt;
+use std::ops::Range;
 use std::path::Path;
 
 use eggs_client::{Cached, Entry, Metadata, Verified};
@@ -62,6 +63,11 @@ pub enum Event<'a> {
     Retrying(&'a Error),
     /// A dry run of a sync would change this path below the destination.
     WouldSync { change: SyncChange, path: &'a [u8], is_directory: bool },
+    /// This file in the cluster has lost data, so a sync replaces it although it looks like its original.
+    Damaged { path: &'a str },
+    /// [`CopyOptions::salvage`](crate::CopyOptions::salvage) has written a copy of `size` bytes to `local`, with zeros in place of the
+    /// `missing` ranges. [`Event::Refused`] follows.
+    Salvaged { path: &'a crate::ClusterPath, local: &'a Path, size: u64, missing: &'a [Range<u64>] },
 }
 
 /// What a sync does to a path.

@@ -11,6 +11,7 @@ pub(crate) mod earlier;
 pub(crate) mod ends;
 mod lookalike;
 pub(crate) mod options;
+mod repair;
 mod rollback;
 mod visit;
 
@@ -57,6 +58,7 @@ impl Trees {
     ///
     /// Files with the same size and modification time are not copied again. Within the cluster they must have the same checksum, too.
     /// Their permissions, owners, ACLs and extended attributes are set if they differ, and so is what S3 knows of them.
+    /// A file in the cluster that is known to have lost data is copied again ([`Event::Damaged`](crate::Event::Damaged)).
     ///
     /// `destination` and the directories above it are made if they are missing. If it ends with `/`, the source is copied into it under
     /// its own name. If a mount of the cluster leads from one of the two into the other, nothing is copied.

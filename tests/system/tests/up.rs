@@ -3,6 +3,7 @@
 mod access;
 mod compat;
 mod copies;
+mod damage;
 mod dead;
 mod everyday;
 mod exchange;
@@ -16,6 +17,7 @@ mod limits;
 mod lineage;
 mod links;
 mod mishaps;
+mod month_off;
 mod placeholders;
 mod publish;
 mod quotas;

@@ -1,14 +1,19 @@
 //! `get`: copies files and directories out of the cluster.
 
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use clap::Args;
 use eggs_trees::path::check_local;
-use eggs_trees::{ClusterPath, CopyOptions, glob};
+use eggs_trees::{ClusterPath, CopyOptions, Event, glob};
+use parking_lot::Mutex;
+use serde::Serialize;
 
 use crate::args::AtArg;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::output::JsonPath;
 use crate::{copies, progress};
 
 /// Copy files and directories out of the cluster
@@ -33,6 +38,13 @@ pub struct Get {
     /// Refuse to replace a local file
     #[arg(short = 'n', long)]
     no_clobber: bool,
+    /// Also copy files that have lost data, with zeros in place of the unreadable ranges. Each range is printed, and the
+    /// exit code is 1 if there are any. Large files do not continue after an interruption
+    #[arg(long)]
+    salvage: bool,
+    /// With --salvage: print the missing ranges as JSON
+    #[arg(long, requires = "salvage")]
+    json: bool,
     #[command(flatten)]
     at: AtArg,
     /// Files and directories in the cluster
@@ -41,6 +53,43 @@ pub struct Get {
     /// Local file or directory
     #[arg(required = true, value_name = "DST")]
     destination: PathBuf,
+}
+
+#[derive(Debug, Serialize)]
+struct JsonReport {
+    /// The number of complete copies.
+    copied_files: u64,
+    copied_bytes: u64,
+    incomplete: Vec<JsonIncomplete>,
+}
+
+#[derive(Debug, Serialize)]
+struct JsonIncomplete {
+    #[serde(flatten)]
+    path: JsonPath,
+    local: JsonPath,
+    size: u64,
+    missing: Vec<JsonRange>,
+}
+
+#[derive(Debug, Serialize)]
+struct JsonRange {
+    offset: u64,
+    size: u64,
+}
+
+impl JsonIncomplete {
+    fn of(event: Event<'_>) -> Option<JsonIncomplete> {
+        let Event::Salvaged { path, local, size, missing } = event else { return None };
+        let missing =
+            missing.iter().map(|range| JsonRange { offset: range.start, size: range.end - range.start });
+        Some(JsonIncomplete {
+            path: JsonPath::of(path.as_bytes()),
+            local: JsonPath::of(local.as_os_str().as_bytes()),
+            size,
+            missing: missing.collect(),
+        })
+    }
 }
 
 impl Get {
@@ -54,9 +103,30 @@ impl Get {
         let view = self.at.view(context, &self.sources).await?;
         let (progress, _shown) = progress::start();
         let sources = glob::expand(&view, &self.sources).await?;
-        let options =
-            CopyOptions::new().recursive(self.recursive).no_clobber(self.no_clobber).at(view.time());
-        let trees = context.trees().await?.progress(&progress);
-        copies::finish(&context.out, trees.get(&sources, &self.destination, &options).await)
+        let options = CopyOptions::new()
+            .recursive(self.recursive)
+            .no_clobber(self.no_clobber)
+            .salvage(self.salvage)
+            .at(view.time());
+        let incomplete = Arc::new(Mutex::new(Vec::new()));
+        let (collected, json) = (incomplete.clone(), self.json);
+        let trees = context.printing(context.client().await?, move |_, event| {
+            if json {
+                collected.lock().extend(JsonIncomplete::of(event));
+            }
+            Ok(())
+        });
+        let result = trees.progress(&progress).get(&sources, &self.destination, &options).await;
+        if json {
+            let copied = result.as_ref().unwrap_or_else(|failed| failed.summary());
+            let mut incomplete = std::mem::take(&mut *incomplete.lock());
+            incomplete.sort_by(|one, other| one.path.path.cmp(&other.path.path));
+            context.out.json(&JsonReport {
+                copied_files: copied.files,
+                copied_bytes: copied.bytes,
+                incomplete,
+            })?;
+        }
+        copies::finish(&context.out, result)
     }
 }

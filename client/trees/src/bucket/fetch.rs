@@ -281,7 +281,11 @@ impl Fetch {
             if name != old_name && !job.options.dry_run {
                 directory.rename_to(&old_name, directory, &name, Replace::Refuse).await.about(&path)?;
             }
-            if object::update_in_place(job, &key, &listed, file, &path).await? {
+            let (shown, is_comparable) =
+                (&path.to_string(), file.is_file() && file.size > 0 && file.size == listed.size);
+            if is_comparable && job.damage.is_damaged(&job.run, file.inode, shown).await? {
+                job.run.report(crate::Event::Damaged { path: shown })?;
+            } else if object::update_in_place(job, &key, &listed, file, &path).await? {
                 job.note_success();
                 return Ok(());
             }

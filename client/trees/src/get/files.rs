@@ -34,6 +34,8 @@ pub(crate) struct Downloader {
     pub(crate) transfer: Transfer,
     pub(crate) view: View,
     pub(crate) no_clobber: bool,
+    /// See [`CopyOptions::salvage`](crate::CopyOptions::salvage).
+    pub(crate) salvage: bool,
 }
 
 /// The directory of the cluster in which files were listed, and the local one for their copies.
@@ -152,7 +154,7 @@ impl Downloader {
                 Ok(ReadFile { file, contents: None }) => {
                     broken |= run.is_refused(self.fetch(&path, file, local).await)?;
                 }
-                Err(error) if error.is_not_found() && self.view.time().is_unset() => {
+                Err(error) if self.salvage || error.is_not_found() && self.view.time().is_unset() => {
                     broken |= run.is_refused(self.fetch_listed(listed, &entry, local).await)?;
                 }
                 Err(error) => {
@@ -206,6 +208,9 @@ impl Downloader {
             Ok(found) if !found.is_file() && !found.is_dir() => {
                 let output = tokio::fs::OpenOptions::new().write(true).open(&local).await;
                 let mut output = output.about(local.display())?;
+                if self.salvage {
+                    return self.salvage_to_device(path, &file, &local, output.into_std().await).await;
+                }
                 if let Err(error) =
                     file.copy_to(&mut output, &mut self.transfer.progress.counter(0, 1.0)).await
                 {
@@ -220,6 +225,9 @@ impl Downloader {
 
     pub(crate) async fn fetch(&self, path: &ClusterPath, file: FileReader, local: PathBuf) -> Result {
         check_replaceable(&local, self.no_clobber).about(local.display())?;
+        if self.salvage {
+            return self.salvage_to_file(path, &file, &local).await;
+        }
         if file.size() >= RESUMED_BYTES_MIN
             && fetch_resumable(&self.transfer, path, &file, &local, self.no_clobber).await?
         {

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use eggs_client::{Metadata, file_time};
-use eggs_proto::{Device, InodeType, SpecialFile, Time};
+use eggs_proto::{Device, InodeId, InodeType, SpecialFile, Time};
 use eggs_s3_core::record::{self, RECORD, Record};
 
 use crate::local::special_file;
@@ -182,6 +182,8 @@ pub(crate) struct Fingerprints {
     contents: HashSet<u64>,
     attributes: HashSet<u64>,
     linked: HashMap<u64, FileId>,
+    /// The files in the cluster by name and size. It stays empty unless they are checked for damage.
+    versions: HashMap<u64, InodeId>,
 }
 
 impl Fingerprints {
@@ -214,6 +216,18 @@ impl Fingerprints {
         if state.has_other_names {
             self.linked.insert(self.hasher.hash_one(name), state.file);
         }
+    }
+
+    /// Remembers which version a name in the cluster leads to, for [`Fingerprints::version`].
+    pub(crate) fn add_version(&mut self, name: &[u8], state: &State) {
+        if state.bytes() > 0 {
+            self.versions.insert(self.contents_of(name, state, &Stamp::Any), state.file.version());
+        }
+    }
+
+    /// Returns the remembered file that has this name and the size of `source`.
+    pub(crate) fn version(&self, name: &[u8], source: &State) -> Option<InodeId> {
+        self.versions.get(&self.contents_of(name, source, &Stamp::Any)).copied()
     }
 
     /// The file with this name, if it has other names, too.

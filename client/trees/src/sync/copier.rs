@@ -12,6 +12,7 @@ use eggs_proto::{InodeId, Time};
 use super::compare::{Difference, Fingerprints, State, crc_of};
 use super::ends::{Item, Origin, PageReader, ReadEnd, WriteEnd};
 use crate::copy::CopyTree;
+use crate::damage::DamageCheck;
 use crate::error::unless_missing;
 use crate::get::files::{Downloader, Listed};
 use crate::local::ShortPath;
@@ -29,6 +30,8 @@ use crate::{About, ClusterPath, Error, Removed, Result, xattrs};
 /// Copies with the code of `put`, `get` and `copy`.
 pub(crate) struct Copier {
     pub(crate) transfer: Transfer,
+    /// Checks the files of a destination in the cluster.
+    pub(crate) damage: DamageCheck,
     put: Uploader,
     /// Its view is the tree in which a source in the cluster is.
     get: Downloader,
@@ -50,8 +53,14 @@ impl Copier {
     ) -> Copier {
         Copier {
             transfer: transfer.clone(),
+            damage: DamageCheck::new(transfer.client(), checksum),
             put: Uploader::new(transfer.clone(), Replace::File),
-            get: Downloader { transfer: transfer.clone(), view: view.clone(), no_clobber: false },
+            get: Downloader {
+                transfer: transfer.clone(),
+                view: view.clone(),
+                no_clobber: false,
+                salvage: false,
+            },
             copy: CopyTree::exact(transfer.clone(), view, Replace::File),
             keeps_owners,
             owner: None,
@@ -121,6 +130,10 @@ impl Copier {
         let Some(mut reader) = self.read(to) else { return Ok(there) };
         while let Some(page) = reader.next().await? {
             page.items.iter().for_each(|item| there.add(&item.name, &item.state));
+            if matches!(to, WriteEnd::Cluster(..)) && !page.items.is_empty() && self.damage.is_needed().await
+            {
+                page.items.iter().for_each(|item| there.add_version(&item.name, &item.state));
+            }
         }
         Ok(there)
     }

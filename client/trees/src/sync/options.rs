@@ -17,7 +17,8 @@ options! {
         /// Removes what the source does not have, after everything was copied. Nothing is removed if a part of the source could not be
         /// read or copied, or if the source is empty.
         delete: bool,
-        /// Compares the checksums of files of the same size, not their modification times.
+        /// Compares the checksums of files of the same size, not their modification times. Also reads the files of a destination in the
+        /// cluster, to find damage that the cluster does not know yet.
         checksum: bool,
         /// Neither reads nor changes other file systems that are mounted below the local directory.
         one_file_system: bool,

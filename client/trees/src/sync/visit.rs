@@ -15,7 +15,7 @@ use super::earlier::{Earlier, Known};
 use super::ends::{Item, Origin, ReadEnd, WriteEnd};
 use super::lookalike;
 use super::options::SyncOptions;
-use super::rollback;
+use super::{repair, rollback};
 use crate::local::partial::is_partial;
 use crate::transfer::Transfer;
 use crate::walk::{Entered, Visitor};
@@ -196,6 +196,7 @@ impl SyncTree {
     ) -> Result<bool> {
         let Transfer { run, progress, .. } = &self.copier.transfer;
         let (mut copied, mut given, mut broken) = (Vec::new(), Vec::new(), false);
+        let damaged = Box::pin(repair::damaged_copies(&self.copier, to, there, &page)).await?;
         for item in page {
             if item.is_placeholder
                 && let ReadEnd::Cluster(_, directory) = &node.from
@@ -215,6 +216,15 @@ impl SyncTree {
                 },
             };
             let mut difference = there.difference(&item.name, &item.state, same);
+            // This comes before the check of hard links, which would make the damaged file the target of new links.
+            if matches!(difference, Difference::None | Difference::Attributes) && damaged.contains(&item.name)
+            {
+                if run.is_refused(Box::pin(repair::begin(&self.copier, to, &item)).await)? {
+                    broken = true;
+                    continue;
+                }
+                difference = Difference::Contents;
+            }
             if matches!(difference, Difference::None | Difference::Attributes)
                 && (self.copier.has_wrong_links(to, there, &item, difference).await
                     || lookalike::differs(self, (&node.from, to), there, &item).await?)

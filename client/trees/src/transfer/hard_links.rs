@@ -63,6 +63,11 @@ impl FileId {
         FileId(file.dev(), file.ino())
     }
 
+    /// Returns the version of a file in the cluster.
+    pub(crate) fn version(self) -> InodeId {
+        InodeId(self.0)
+    }
+
     fn at(path: &Path) -> Option<FileId> {
         path.symlink_metadata().ok().map(|file| FileId::of_local(&file))
     }

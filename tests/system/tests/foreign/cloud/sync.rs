@@ -5,11 +5,28 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
 use eggs_client::CreateOptions;
 use eggs_testkit::{Fault, Software};
-use eggs_tests::{files_below, reserve_port, runtime, until_upgraded};
+use eggs_tests::{
+    bytes, default_disks, files_below, flip_block, reserve_port, runtime, stored_blocks, until_upgraded,
+};
 
 use super::{Cloud, assert_no_secret, make_files, write};
 
 const NAMES: [&str; 8] = ["with blank", "grün/日本語", "a+b=c&d", "100%25", "<&>\"'", "#?[*]", "-", "~/x:y"];
+
+#[test]
+fn an_import_replaces_a_file_that_has_lost_data() {
+    let cloud = Cloud::start(Software::Minio);
+    let ((up, ctl), url, contents) = (cloud.up_with(&[], &[]), cloud.server.url("p"), bytes(20_000, 1));
+    ctl.ok("mkdir /a");
+    ctl.run_with(["put", "-", "/a/f"], &contents).ok();
+    ctl.ok(&format!("sync eggs:/a {url}"));
+    default_disks(up.data()).iter().flat_map(|disk| stored_blocks(disk)).for_each(|block| flip_block(&block));
+    let _ = ctl.run(["cat", "/a/f"]).code(1);
+    let synced = ctl.run(["sync", "--json", &url, "eggs:/a"]).code(0);
+    assert_eq!(synced.json()["copied_files"], 1, "{synced:?}");
+    assert!(ctl.ok("cat /a/f").stdout == contents);
+    up.stop();
+}
 
 fn both_ways_through_faults(software: Software) {
     let cloud = Cloud::start(software);
