@@ -49,7 +49,7 @@ jobs:
       # overlay cannot carry. The checkout is copied because root must own it. Debian 12 has Node.js 18, and the dashboard needs 20.
       - name: Run .ci/run
         run: |
-          docker run --rm --init --privileged \
+          docker run --rm --init --privileged --cgroupns=host \
             --volume /dev:/dev --volume /mnt/tmp:/tmp --volume /mnt/build:/build --volume "$PWD:/source:ro" \
             --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
             --env CARGO_TARGET_DIR=/build/target "$IMAGE" bash -euc '

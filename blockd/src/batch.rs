@@ -20,6 +20,7 @@ use crate::bucket::Bucket;
 use crate::disk::{Disk, Refusal};
 use crate::limits::{
     BATCH_BLOCKS_MAX, BATCH_BYTES_MAX, BUCKET_BATCH_MAX, CHECK_REQUEST_MAX, TRANSFER_MAX, WAIT_MAX,
+    for_memory,
 };
 use crate::service::{Service, reply_header};
 use crate::store::{Store, StoreError, Wanted};
@@ -165,7 +166,8 @@ impl Service {
             async move {
                 if let Some(bucket) = self.bucket(service) {
                     let requests = Vec::from_iter(items.into_iter().map(|item| in_bucket(bucket, item)));
-                    let answers: Vec<_> = stream::iter(requests).buffered(BUCKET_BATCH_MAX).collect().await;
+                    let answers: Vec<_> =
+                        stream::iter(requests).buffered(for_memory(BUCKET_BATCH_MAX)).collect().await;
                     return (numbers, answers.into_iter().map(Some).collect());
                 }
                 let answers = match self.on_disk(service, items, kind, work).await {

@@ -38,6 +38,7 @@ pub(crate) use self::watch::LOOK_EVERY;
 use crate::disk::Refusal;
 use crate::limits::{
     BUCKET_REQUESTS_MAX, BUCKET_UPLOADS_BYTES_MAX, CHECK_REQUEST_MAX, REFUSED_PAUSE, SILENCE_MAX, WAIT_MAX,
+    for_memory,
 };
 use crate::telemetry;
 use crate::transfer::next_part;
@@ -108,8 +109,8 @@ impl Sending {
 
 impl Bucket {
     pub fn new(objects: eggs_cloud::Bucket, meter: Arc<Meter>) -> Arc<Bucket> {
-        let (uploads, requests) =
-            (Semaphore::new(BUCKET_UPLOADS_BYTES_MAX), Semaphore::new(BUCKET_REQUESTS_MAX));
+        let uploads = Semaphore::new(for_memory(BUCKET_UPLOADS_BYTES_MAX));
+        let requests = Semaphore::new(for_memory(BUCKET_REQUESTS_MAX));
         Arc::new(Bucket {
             objects,
             identity: OnceLock::new(),
@@ -172,6 +173,7 @@ impl Bucket {
     {
         let mut sending = self.begin(start)?;
         let memory = Upload::memory(self.coding()?.stored_size(start.size.into()));
+        let memory = memory.min(for_memory(BUCKET_UPLOADS_BYTES_MAX) as u64);
         let _memory = self.take(&self.uploads, memory as u32).await?;
         let mut receiving = Receiving::new(start.size, start.crc);
         while receiving.missing() > 0

@@ -14,12 +14,23 @@
 //! - compaction: [`COMPACTION_BATCH_BYTES`] for each disk, twice;
 //! - the index: at most 56 bytes for each block, and 128 while a journal is read or rewritten. [`blocks_max`] limits the blocks.
 //!
+//! These are the figures with 4 GiB of memory or more. With less, [`for_memory`] lowers the limits of what is in flight.
+//!
 //! `tests/system/tests/root/limits.rs` checks the sum, with a quarter more for memory that the allocator has not returned. With four
 //! disks and 41 clients it has measured 0.8 of 1.7 GiB. Transparent huge pages double that, so `eggs-blockd` turns them off.
 
 use std::time::Duration;
 
 use eggs_proto::limits::{HEARTBEAT_INTERVAL, STALE_AFTER};
+
+/// With little memory, the limits of what is in flight shrink at most by this factor, which they reach at 512 MiB. A disk then still has
+/// four places in each direction.
+const SHRINK_MAX: usize = 8;
+
+/// Scales a limit of requests or bytes in flight to the memory of this process. All limits shrink alike, so their ratios hold.
+pub(crate) fn for_memory(full: usize) -> usize {
+    eggs_daemon::memory::scaled(full).max(full / SHRINK_MAX)
+}
 
 /// Blocks that are being written on one disk. More would not make it faster, and each is a thread that mostly waits for
 /// the network. Sixteen clients with two spans of six blocks in flight over eight disks make 24.

@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::limits::{BACKUPS_RECEIVED_MAX, BATCHES_RECEIVED_MAX, TRANSFER_MAX, WAIT_MAX};
+use crate::limits::{BACKUPS_RECEIVED_MAX, BATCHES_RECEIVED_MAX, TRANSFER_MAX, WAIT_MAX, for_memory};
 use crate::service::Service;
 use crate::tickets::Tickets;
 
@@ -44,8 +44,8 @@ impl Service {
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let admission = Arc::new(Admission {
             secret,
-            batches: Semaphore::new(BATCHES_RECEIVED_MAX),
-            backups: Semaphore::new(BACKUPS_RECEIVED_MAX),
+            batches: Semaphore::new(for_memory(BATCHES_RECEIVED_MAX)),
+            backups: Semaphore::new(for_memory(BACKUPS_RECEIVED_MAX)),
         });
         let calls = BlockCallsServer::new(Rpc(self.clone())).max_decoding_message_size(ENVELOPE_BYTES_MAX);
         grpc(WithoutCopies(self.clone(), server))

@@ -25,7 +25,7 @@ use crate::disk::{Disk, DiskConfig, Refusal};
 use crate::limits::{
     BATCHES_BYTES_MAX, CHECK_INTERVAL, DRAIN_MAX, MAINTENANCE_INTERVAL, MAINTENANCE_PAUSE, PIECES_QUEUED,
     READ_PIECE_BYTES, READS_MAX, SILENCE_MAX, TRANSFER_MAX, WAIT_MAX, WAITING_MAX, WRITES_MAX,
-    WRITES_PER_DISK_MAX,
+    WRITES_PER_DISK_MAX, for_memory,
 };
 use crate::opening::{Foreign, Opened, open_all, prepare};
 use crate::store::{OpenError, segment_path};
@@ -131,11 +131,11 @@ impl Service {
                 is_waiting: AtomicBool::new(opened == Opened::Later),
                 buckets: buckets.into_iter().map(|bucket| Bucket::new(bucket, Arc::clone(&meter))).collect(),
                 meter,
-                writes: Arc::new(Semaphore::new(WRITES_MAX)),
-                reads: Arc::new(Semaphore::new(READS_MAX)),
+                writes: Arc::new(Semaphore::new(for_memory(WRITES_MAX))),
+                reads: Arc::new(Semaphore::new(for_memory(READS_MAX))),
                 waiting_writes: Semaphore::new(WAITING_MAX),
                 waiting_reads: Semaphore::new(WAITING_MAX),
-                batches: Arc::new(Semaphore::new(BATCHES_BYTES_MAX)),
+                batches: Arc::new(Semaphore::new(for_memory(BATCHES_BYTES_MAX))),
                 users_bytes: AtomicU64::new(0),
                 upkeep_bytes: AtomicU64::new(0),
                 monitors: tokio::sync::Mutex::new(monitors),
@@ -165,7 +165,8 @@ impl Service {
 
     /// The number of blocks that are being written to a disk; for tests.
     pub fn arriving(&self, service: BlockServiceId) -> usize {
-        self.disk(service.0).map_or(0, |disk| WRITES_PER_DISK_MAX - disk.writes.available_permits())
+        self.disk(service.0)
+            .map_or(0, |disk| for_memory(WRITES_PER_DISK_MAX) - disk.writes.available_permits())
     }
 
     /// The file of a block, and its place there; for tests.
@@ -210,8 +211,8 @@ impl Service {
         let inner = &self.inner;
         inner.closing.cancel();
         let drained = async {
-            let _ = inner.writes.acquire_many(WRITES_MAX as u32).await;
-            let _ = inner.reads.acquire_many(READS_MAX as u32).await;
+            let _ = inner.writes.acquire_many(for_memory(WRITES_MAX) as u32).await;
+            let _ = inner.reads.acquire_many(for_memory(READS_MAX) as u32).await;
         };
         if timeout(DRAIN_MAX, drained).await.is_err() {
             tracing::warn!("blocks in flight did not finish in time");
@@ -390,9 +391,9 @@ impl Service {
     }
 
     /// Takes memory for a request about several blocks. It does not wait, because the request is in memory already
-    /// (BL-9).
+    /// (BL-9). A request that needs more than the limit takes all of it.
     pub(crate) fn batch_memory(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Refusal> {
-        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let permits = bytes.min(for_memory(BATCHES_BYTES_MAX)) as u32;
         Arc::clone(&self.inner.batches)
             .try_acquire_many_owned(permits)
             .map_err(|_| Refusal::new(BlockError::Busy, "too many blocks in flight"))

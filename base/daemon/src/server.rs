@@ -57,6 +57,8 @@ pub const STREAM_WINDOW: u32 = 1 << 20;
 /// How much one connection may have sent that is not read yet. Where requests wait for a slow disk, this is the memory
 /// that a client takes. Streams that wait for one disk leave room for those of others.
 pub const CONNECTION_WINDOW: u32 = 8 << 20;
+/// With little memory, a server shrinks both windows, at most by this factor.
+const WINDOW_SHRINK_MAX: u32 = 4;
 /// A data message goes in one frame.
 pub const FRAME_BYTES_MAX: u32 = 1 << 20;
 
@@ -282,8 +284,8 @@ fn builder() -> Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         // Each reply would have to encode this header, and gRPC has no use for it. Pages lack it too over HTTP/2.
         .auto_date_header(false)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_stream_window_size(scaled_window(STREAM_WINDOW))
+        .initial_connection_window_size(scaled_window(CONNECTION_WINDOW))
         .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
         // Readers cancel late requests once they have their data, many at once. More than 20, which is the usual limit,
@@ -335,6 +337,11 @@ async fn unknown(request: Request) -> Response {
         return tonic::Status::unimplemented("").into_http();
     }
     (StatusCode::NOT_FOUND, axum::Json(serde_json::json!({ "error": "no such page" }))).into_response()
+}
+
+/// Scales a window to the memory of this process. Both windows shrink alike, so a connection has space for as many waiting streams.
+fn scaled_window(full: u32) -> u32 {
+    (crate::memory::scaled(full as usize) as u32).max(full / WINDOW_SHRINK_MAX)
 }
 
 #[cfg(test)]

@@ -153,6 +153,12 @@ impl SharedHolds {
         }
     }
 
+    /// Passes the limit of the cached bytes through `scale`, for hosts with little memory.
+    #[must_use]
+    pub fn with_memory_scale(self, scale: fn(usize) -> usize) -> SharedHolds {
+        SharedHolds { bytes_max: scale(self.bytes_max), ..self }
+    }
+
     /// Takes a lease after another number of reads, and evicts at another size. For tests.
     #[must_use]
     pub fn with_limits(self, reads_before: u32, bytes_max: usize) -> SharedHolds {

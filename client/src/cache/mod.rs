@@ -129,7 +129,7 @@ impl Cache {
             files,
             readers: Threads::new("eggs-cache-read", READERS),
             writer: Threads::new("eggs-cache-fill", 1),
-            waiting: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
+            waiting: Arc::new(Semaphore::new(eggs_wire::memory::scaled(WAITING_BYTES_MAX))),
             seen: Mutex::default(),
             late: Mutex::default(),
             has_warned: AtomicBool::new(false),
@@ -372,7 +372,7 @@ impl Partition {
 
     /// Waits a short while for what was offered.
     pub async fn flush(&self) {
-        let all = self.cache.0.waiting.acquire_many(WAITING_BYTES_MAX as u32);
+        let all = self.cache.0.waiting.acquire_many(eggs_wire::memory::scaled(WAITING_BYTES_MAX) as u32);
         let _ = tokio::time::timeout(FLUSH_WITHIN, all).await;
     }
 }

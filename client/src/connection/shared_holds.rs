@@ -8,7 +8,7 @@ use eggs_client_core::shared_holds::{Job, SharedHolds, Writing, covers};
 use eggs_proto::lease::{HOLDER_BYTES_MAX, READER_TRUST};
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
-use eggs_wire::entropy;
+use eggs_wire::{entropy, memory};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -48,7 +48,7 @@ impl Client {
     pub fn share_directories(&self, holder: &str) {
         self.shared.sharing.get_or_init(|| {
             let holder = holder[..holder.floor_char_boundary(HOLDER_BYTES_MAX)].to_owned();
-            let holds = Mutex::new(SharedHolds::new(holder, entropy()));
+            let holds = Mutex::new(SharedHolds::new(holder, entropy()).with_memory_scale(memory::scaled));
             let sharing = Arc::new(Sharing { holds, work: Notify::new(), progress: Notify::new() });
             let running = run(Arc::clone(&sharing), Arc::downgrade(&self.shared));
             let runtime = self

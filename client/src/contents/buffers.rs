@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 /// The allocator reuses shorter buffers well.
 const KEPT_BYTES_MIN: usize = 1 << 20;
-/// All kept buffers together: those of three writers with the default policies.
+/// All kept buffers together: those of three writers with the default policies. The limit shrinks with the memory.
 const POOL_BYTES_MAX: usize = 576 << 20;
 /// A buffer is freed if no writer takes it for this long.
 const KEPT_FOR: Duration = Duration::from_secs(3);
@@ -44,6 +44,7 @@ pub(crate) fn give_back(buffer: BytesMut) {
     }
     if pool.has_thread {
         pool.keep(buffer, Instant::now());
+        pool.shrink_to(eggs_wire::memory::scaled(POOL_BYTES_MAX));
     }
 }
 
@@ -72,7 +73,6 @@ impl Pool {
 
     fn keep(&mut self, buffer: BytesMut, now: Instant) {
         self.kept.push_back((now, buffer));
-        self.shrink_to(POOL_BYTES_MAX);
     }
 
     /// Frees old buffers. Returns how long until the next one is old, if there is one.
@@ -104,6 +104,7 @@ mod tests {
         for _ in 0..10 {
             pool.keep(BytesMut::with_capacity(64 * MIB), now);
         }
+        pool.shrink_to(POOL_BYTES_MAX);
         assert_eq!(pool.bytes(), POOL_BYTES_MAX);
         let (one, other) = (pool.take(64 * MIB).unwrap(), pool.take(60 * MIB).unwrap());
         assert_ne!(one.as_ptr(), other.as_ptr());

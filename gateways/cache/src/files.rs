@@ -17,12 +17,12 @@ use crate::api::{Answer, Failure, json_peer, parameter};
 use crate::server::Shared;
 
 /// What all transfers may hold together. Others wait.
-const MEMORY_MIB: u32 = 1024;
+const MEMORY_MIB: usize = 1024;
 /// How long a transfer waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) fn budget() -> Budget {
-    Budget::new(MEMORY_MIB, WAIT_MAX)
+    Budget::new(eggs_daemon::memory::scaled(MEMORY_MIB) as u32, WAIT_MAX)
 }
 
 pub(crate) async fn answer(State(state): State<Arc<Shared>>, request: Request) -> Answer {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client::{FileReader, FileWriter, Published, WrittenVersion};
+use eggs_daemon::memory::scaled;
 use eggs_mount_core::NodeId;
 use eggs_mount_core::kept::Kept;
 use eggs_proto::InodeId;
@@ -70,9 +71,9 @@ impl KeptVersion {
 impl Default for KeptVersions {
     fn default() -> KeptVersions {
         KeptVersions {
-            versions: Mutex::new(Kept::new(MEMORY_BYTES_MAX)),
+            versions: Mutex::new(Kept::new(scaled(MEMORY_BYTES_MAX))),
             coming: Mutex::default(),
-            batches: Arc::new(Semaphore::new(BATCHES_MAX)),
+            batches: Arc::new(Semaphore::new(scaled(BATCHES_MAX))),
         }
     }
 }

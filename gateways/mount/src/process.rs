@@ -292,6 +292,7 @@ async fn find(
     }
     let shared = Shared::new(client.clone(), cluster.shown.subscribe(), stage, options, more);
     let mut names = Names::new(settings, root, Duration::ZERO);
+    names.scale_memory(eggs_daemon::memory::scaled);
     if shared.locks.is_on {
         names.keep_locks();
     }

@@ -7,6 +7,8 @@ use clap::{Args, Parser};
 use eggs_daemon::args::{CommonArgs, advertised_address, listen_address};
 
 pub const DEFAULT_LISTEN: &str = "127.0.0.1:9000";
+/// The default of `--memory` on a host with 4 GiB or more.
+const DEFAULT_MEMORY_MIB: usize = 1024;
 
 /// Serves the directories of an EggsFS cluster as buckets of S3
 ///
@@ -61,9 +63,9 @@ pub struct Settings {
     #[arg(long = "s3-plain")]
     pub(crate) plain: bool,
 
-    /// MiB that the bodies of all S3 requests may take. Further requests wait
-    #[arg(long = "s3-memory", value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(16..=1 << 20))]
-    pub(crate) memory: u32,
+    /// MiB that the bodies of all S3 requests may take. Further requests wait [default: 1024, or a quarter of the host's memory if that is less]
+    #[arg(long = "s3-memory", value_name = "MIB", value_parser = clap::value_parser!(u32).range(16..=1 << 20))]
+    memory: Option<u32>,
 
     /// The region that buckets report. Signatures for any region are accepted
     #[arg(long = "s3-region", value_name = "NAME", default_value = "us-east-1", value_parser = region)]
@@ -87,12 +89,15 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The memory for the bodies of all requests.
+    pub(crate) fn memory_mib(&self) -> u32 {
+        self.memory.unwrap_or_else(|| eggs_daemon::memory::scaled(DEFAULT_MEMORY_MIB) as u32)
+    }
+
     /// The settings as flags of `eggsctl up`, for a process with another working directory.
     pub fn to_flags(&self) -> std::io::Result<Vec<std::ffi::OsString>> {
-        let mut flags = vec![
-            format!("--s3-memory={}", self.memory).into(),
-            format!("--s3-region={}", self.region).into(),
-        ];
+        let mut flags = vec![format!("--s3-region={}", self.region).into()];
+        flags.extend(self.memory.map(|mib| format!("--s3-memory={mib}").into()));
         flags.extend(self.plain.then(|| "--s3-plain".into()));
         flags.extend(self.anonymous_no_list.then(|| "--s3-anonymous-no-list".into()));
         flags.extend(self.cors_origins.iter().map(|origin| format!("--s3-cors-origin={origin}").into()));

@@ -50,7 +50,7 @@ pub struct Handler {
 
 impl Handler {
     pub fn new(callers: Callers, settings: &Settings) -> Handler {
-        let budget = Budget::new(settings.memory, WAIT_MAX).with_gauge("eggs_s3_memory_bytes");
+        let budget = Budget::new(settings.memory_mib(), WAIT_MAX).with_gauge("eggs_s3_memory_bytes");
         let domains = Domains(settings.domains.as_slice().into());
         let origins = Origins(settings.cors_origins.as_slice().into());
         let mut builder = S3ServiceBuilder::new(Operations::new(budget.clone(), origins.clone(), settings));

@@ -31,7 +31,7 @@ use crate::text::{Instant, Path};
 /// What all downloads read from the cluster at a time.
 const DOWNLOADS_MIB: u32 = 64;
 /// What all large uploads hold together, and all small ones. Others wait.
-const LARGE_UPLOADS_MIB: u32 = 512;
+const LARGE_UPLOADS_MIB: usize = 512;
 const SMALL_UPLOADS_MIB: u32 = 64;
 /// An upload of at most this length is small.
 const SMALL_UPLOAD_BYTES: u64 = 8 << 20;
@@ -54,7 +54,7 @@ impl Default for Transfers {
         Transfers {
             // A download waits only for other reads from the cluster, and those have deadlines.
             downloads: Budget::new(DOWNLOADS_MIB, Duration::MAX),
-            large_uploads: Budget::new(LARGE_UPLOADS_MIB, WAIT_MAX),
+            large_uploads: Budget::new(eggs_daemon::memory::scaled(LARGE_UPLOADS_MIB) as u32, WAIT_MAX),
             small_uploads: Budget::new(SMALL_UPLOADS_MIB, WAIT_MAX),
         }
     }

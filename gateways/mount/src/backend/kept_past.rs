@@ -119,8 +119,8 @@ impl Default for KeptPast {
     fn default() -> KeptPast {
         KeptPast {
             snapshots: Arc::default(),
-            pages: Answers::new(PAGES_BYTES_MAX),
-            files: Answers::new(FILES_BYTES_MAX),
+            pages: Answers::new(eggs_daemon::memory::scaled(PAGES_BYTES_MAX)),
+            files: Answers::new(eggs_daemon::memory::scaled(FILES_BYTES_MAX)),
             roots: Answers::new(ROOTS_BYTES_MAX),
             above: Answers::new(ROOTS_BYTES_MAX),
         }

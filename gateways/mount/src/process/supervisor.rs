@@ -242,6 +242,11 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
 /// Lets this process go on when memory is short: the kernel ends others first, and does not make it wait until programs' changes are written
 /// to its own mount. Must come before there are threads, which inherit that. Only root may, and not in every container.
 pub fn stay_alive() {
+    /// With less memory than this, transparent huge pages are turned off. Buffers fill them sparsely, which costs about a third more.
+    const HUGE_PAGES_FROM_BYTES: u64 = 2 << 30;
+    if eggs_daemon::memory::of_host() < HUGE_PAGES_FROM_BYTES {
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
     let _ = configure_io_flusher_behavior(true);
     let score = std::fs::read_to_string(OOM_SCORE).ok().and_then(|score| score.trim().parse::<i32>().ok());
     if score.is_some_and(|score| score > LATE) {

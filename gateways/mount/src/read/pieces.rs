@@ -19,8 +19,8 @@ use tokio::task::AbortHandle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
-/// The pieces of all files together. On a wide cluster, it is what one reader needs there.
-const BUDGET_BYTES_MIN: u64 = 256 << 20;
+/// The budget for the pieces of all files together, which shrinks with the memory. On a wide cluster, it grows to what one reader needs.
+const BUDGET_BYTES_MIN: usize = 256 << 20;
 /// What was fetched for a program that has stopped reading is dropped after this time.
 const UNREAD_FOR: Duration = Duration::from_secs(5);
 
@@ -98,7 +98,7 @@ impl Pieces {
     ) -> Option<Vec<Piece>> {
         self.used_at = Some(Instant::now());
         let now = self.began.get_or_insert_with(Instant::now).elapsed();
-        let limit = wide_bytes.max(BUDGET_BYTES_MIN);
+        let limit = wide_bytes.max(eggs_daemon::memory::scaled(BUDGET_BYTES_MIN) as u64);
         let versions = budget.versions.load(Ordering::Relaxed) + u64::from(self.counted.is_none());
         // The rest is for the pieces that are being read, and those just behind them.
         let ahead = self.sequences.read(range.clone(), reader.size(), limit / versions * 7 / 8, now);

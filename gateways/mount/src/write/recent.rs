@@ -54,7 +54,7 @@ impl RecentChunks {
         let mut chunks = self.0.lock();
         let known = chunks.iter().position(|chunk| chunk.key == key).and_then(|at| chunks.remove(at));
         let (reads, bytes) = known.map_or((1, None), |chunk| (chunk.reads.saturating_add(1), chunk.bytes));
-        chunks.truncate(CHUNKS_MAX - 1);
+        chunks.truncate(eggs_daemon::memory::scaled(CHUNKS_MAX) - 1);
         chunks.push_front(Chunk { key, reads, bytes: bytes.clone() });
         (reads, bytes)
     }

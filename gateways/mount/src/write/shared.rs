@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::{Claim, Claims, Upkeep};
 use eggs_client::{Client, ClientError, Directory, Durable, Metadata, MountRoot, MountWarnings, Policies};
+use eggs_daemon::memory;
 use eggs_mount_core::Errno;
 use eggs_mount_core::file::Rules;
 use eggs_mount_core::policies::KnownPolicies;
@@ -35,9 +36,14 @@ const STREAMS_MIN: u64 = 2;
 const STREAMS_MAX: u64 = 16;
 /// Within these bounds, there is a stream for each such part of the host's memory, or of the staging size if that is less.
 const BYTES_PER_STREAM: u64 = 2 << 30;
-/// Of files that are published when they are closed: MiB of contents in memory, two spans of the default length. A longer file counts as
-/// long as this.
-const UPLOADS_MIB: u32 = 128;
+/// Files that are published when they are closed share this many MiB of contents in memory, which is two spans of the default length. The
+/// budget shrinks with the memory. A longer file takes all of it.
+const UPLOADS_MIB: usize = 128;
+/// One writer may use this fraction of the memory, and writes shorter spans if it would need more. So two streams and the publications
+/// leave over half of the memory to everything else.
+const WRITER_SHARE: u64 = 8;
+/// Spans do not get shorter than this, because each one costs a request and a block on every disk.
+const SPAN_BYTES_MIN: u64 = 4 << 20;
 /// A new cluster takes a few seconds until it can say what a file may replace.
 const NEW_CLUSTER: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
@@ -69,6 +75,8 @@ pub(crate) struct Shared {
     /// Rises with each write to a stream.
     pub streamed: AtomicU64,
     uploads: Arc<Semaphore>,
+    /// The most memory that one writer should use.
+    writer_bytes_max: u64,
     /// Rises while bytes of any file are on their way to the cluster.
     pub moved: Arc<AtomicU64>,
     pub tasks: TaskTracker,
@@ -121,8 +129,8 @@ impl Shared {
         more: MoreOptions,
     ) -> Arc<Shared> {
         let limit = options.stage.limit;
-        let streams =
-            (limit.min(eggs_daemon::memory::of_host()) / BYTES_PER_STREAM).clamp(STREAMS_MIN, STREAMS_MAX);
+        let memory_bytes = memory::of_host();
+        let streams = (limit.min(memory_bytes) / BYTES_PER_STREAM).clamp(STREAMS_MIN, STREAMS_MAX);
         let warnings = watch::Sender::default();
         Arc::new(Shared {
             client,
@@ -144,7 +152,8 @@ impl Shared {
             started: Instant::now(),
             streams: Arc::new(Semaphore::new(streams as usize)),
             streamed: AtomicU64::new(0),
-            uploads: Arc::new(Semaphore::new(UPLOADS_MIB as usize)),
+            uploads: Arc::new(Semaphore::new(memory::scaled(UPLOADS_MIB))),
+            writer_bytes_max: memory_bytes / WRITER_SHARE,
             moved: Arc::default(),
             tasks: TaskTracker::new(),
             lost: Mutex::default(),
@@ -220,8 +229,20 @@ impl Shared {
 
     /// Waits until there is room in memory to publish `size` bytes.
     pub async fn room(&self, size: u64, moved: &Activity) -> Result<OwnedSemaphorePermit, Failure> {
-        let wanted = u32::try_from(size / MIB).unwrap_or(u32::MAX).clamp(1, UPLOADS_MIB);
+        let wanted = (size / MIB).clamp(1, memory::scaled(UPLOADS_MIB) as u64) as u32;
         self.part(&self.uploads, wanted, moved).await
+    }
+
+    /// Returns the longest spans that a writer in `directory` has the memory for. They are longer than that only if shorter ones would
+    /// get another redundancy or storage class.
+    pub fn span_bytes_max(&self, directory: &Directory) -> u64 {
+        let mut span_bytes = directory.span_bytes_max();
+        while span_bytes / 2 >= SPAN_BYTES_MIN
+            && directory.writer_bytes_max(u64::MAX, span_bytes) > self.writer_bytes_max
+        {
+            span_bytes /= 2;
+        }
+        directory.short_span_bytes(u64::MAX, span_bytes)
     }
 
     /// Waits until another file needs its stream no more. `None`: nothing is written to any stream.

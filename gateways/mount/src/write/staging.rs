@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use eggs_client::ClientError;
+use eggs_daemon::memory::{of_host, scaled};
 use eggs_mount_core::Errno;
 use eggs_mount_core::file::extents::Extent;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -36,7 +37,7 @@ use crate::backend::errors::Failure;
 const MEMORY_BYTES_MAX: u64 = 32 << 20;
 /// Stages up to this length have some memory that longer ones cannot take.
 const SHORT_BYTES_MAX: u64 = 256 << 10;
-const SHORT_BYTES_TOTAL: u64 = 64 << 20;
+const SHORT_BYTES_TOTAL: usize = 64 << 20;
 /// Longer stages get at most this part of the host's memory and of the staging size, and at most this much.
 const LONG_SHARE: u64 = 32;
 const LONG_BYTES_TOTAL: u64 = 1 << 30;
@@ -100,7 +101,7 @@ impl Staging {
     /// Stages with `limit` bytes on disk, in a directory that is made when it is needed. It must not be in a mount of ours (MT-11).
     pub fn new(directory: PathBuf, limit: u64, grace: Duration) -> Arc<Staging> {
         let [on_disk, in_memory, in_chunks, files] = [const { AtomicU64::new(0) }; 4];
-        let memory_limit = LONG_BYTES_TOTAL.min(limit.min(eggs_daemon::memory::of_host()) / LONG_SHARE);
+        let memory_limit = LONG_BYTES_TOTAL.min(limit.min(of_host()) / LONG_SHARE);
         Arc::new(Staging {
             disk: Disk::new(directory, grace),
             limit,
@@ -201,7 +202,8 @@ impl Stage {
         let Storage::Memory(memory) = &mut *storage else { return false };
         let Some(more) = memory.growth(at, data.len()) else { return false };
         let bytes = memory.bytes() + more;
-        let limit = self.staging.memory_limit + if bytes <= SHORT_BYTES_MAX { SHORT_BYTES_TOTAL } else { 0 };
+        let reserve = if bytes <= SHORT_BYTES_MAX { scaled(SHORT_BYTES_TOTAL) as u64 } else { 0 };
+        let limit = self.staging.memory_limit + reserve;
         if bytes > MEMORY_BYTES_MAX || more > 0 && !charge(&self.staging.in_memory, more, limit) {
             return false;
         }

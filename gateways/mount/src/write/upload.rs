@@ -148,8 +148,9 @@ impl Upload {
         // A stream goes on, so it takes the buffer of a whole span at once.
         let expected = if is_while_written { u64::MAX } else { stored };
         let new = directory.make(name).replace(replace).size_hint(expected);
-        let writer =
+        let mut writer =
             new.attributes(Some(self.given.new)).more_attributes(self.given.more.clone()).writer().await?;
+        writer.limit_spans(self.shared.span_bytes_max(&directory));
         let mut stream = Stream {
             writer,
             directory: directory.inode(),

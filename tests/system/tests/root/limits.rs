@@ -3,17 +3,22 @@
 //! Slow is a file system that stands still most of the time ([`SlowDisk`]): the page cache does not help there, what a
 //! block service has taken in it has in its own memory.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use eggs_blockd_core::Identity;
 use eggs_client::{Client, CreateOptions, Directory, Options, Replace, SmallFile};
+use eggs_proto::limits::PROTOCOL_VERSION;
+use eggs_proto::pb;
 use eggs_tests::{
-    Daemons, Process, SlowDisk, TOO_LONG, bytes, forget_peak, get, peak_bytes, program, rng, runtime,
-    scratch, seed,
+    Connection, Daemons, MemoryCgroup, Process, SlowDisk, TOO_LONG, bytes, forget_peak, get, grpc_message,
+    listening_address, peak_bytes, program, rng, runtime, scratch, seed, stored_blocks, until,
 };
+use prost::Message as _;
 use rand::Rng as _;
 
 const MIB: u64 = 1 << 20;
@@ -189,6 +194,56 @@ fn block_services_with_slow_disks_hold_no_more_than_they_may() {
         println!("checked after {:?}", began.elapsed());
     });
     daemons.ctl().assert_clean();
+}
+
+/// Requests each block of a disk more often than any disk has places for reads, and never reads the replies.
+fn stall_readers(service: SocketAddr, disk: &Path) -> Connection {
+    let identity = Identity::decode(&std::fs::read(disk.join("identity")).unwrap()).unwrap();
+    let cluster_id = identity.cluster.0.to_vec().into();
+    let header = Some(pb::RequestHeader { version: PROTOCOL_VERSION, cluster_id, ..Default::default() });
+    let mut connection = Connection::open(service);
+    for block in stored_blocks(disk) {
+        let request = pb::FetchBlockRequest {
+            header: header.clone(),
+            block_service: identity.service.0,
+            block: block.id,
+            offset: 0,
+            length: block.size,
+        };
+        for _ in 0..40 {
+            connection.post("/eggs.v1.BlockService/Fetch", &grpc_message(&request.encode_to_vec())).unwrap();
+        }
+    }
+    connection
+}
+
+#[test]
+fn a_block_service_with_stalled_readers_fits_into_a_small_cgroup() {
+    const LIMIT_BYTES: u64 = 256 * MIB;
+    let folder = scratch();
+    let mut daemons = Daemons::start(folder.path());
+    let cgroup = MemoryCgroup::new(LIMIT_BYTES);
+    let host = HOSTS[0];
+    daemons.stop(host);
+    let mut service = Process::spawn(host, cgroup.confine(&mut daemons.command(host)));
+    service.wait_for("its address", TOO_LONG, listening_address);
+    daemons.wait_until_healthy();
+    let random = Bytes::from(bytes(2 * LARGE_BYTES, 1));
+    daemons.ctl().run_with(["put", "-", "/read"], &random).ok();
+
+    let stalled = [0, 1, 2, 3].map(|disk| stall_readers(daemons.address(host), &daemons.disk(host, disk)));
+    until("a reader that is told to come back", TOO_LONG, || (busy(&daemons, host) > 0).then_some(()));
+    let shuckle = daemons.shuckle().to_string();
+    runtime().block_on(async {
+        let client = client(&shuckle).await;
+        tokio::join!(write(&client, &random, 0), write(&client, &random, 1));
+        drop(stalled);
+        tokio::join!(check(&client, &random, 0), check(&client, &random, 1));
+    });
+    let peak = peak_bytes(service.id()).expect("a running block service");
+    println!("the block service took {} MiB", peak / MIB);
+    assert!(peak < LIMIT_BYTES);
+    service.stop();
 }
 
 /// The most memory a command had; it ends well.

@@ -15,6 +15,7 @@ mod kept;
 mod kills;
 mod large;
 mod links;
+mod little_memory;
 mod locks;
 mod metrics;
 mod model;
