@@ -147,6 +147,6 @@ impl Drop for SlowDisk {
     }
 }
 
-fn must_succeed(command: &mut Command) {
+pub(crate) fn must_succeed(command: &mut Command) {
     drop(crate::run(command, b"", crate::TOO_LONG).code(0));
 }
