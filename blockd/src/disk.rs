@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use eggs_blockd_core::Identity;
 use eggs_blockd_core::admission::Space;
+use eggs_daemon::device::Storage;
 use eggs_proto::{BlockError, BlockServiceId, ClusterId, ServiceError, mac, pb};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -96,8 +97,8 @@ struct State {
     /// When the present check of the disk began.
     looking_since: Option<Instant>,
     refused: Option<Refused>,
-    /// As in [`Report`].
-    physical_device: u64,
+    /// The storage below the disk when it was last opened.
+    storage: Storage,
     space: Space,
     totals: Totals,
     read_only: bool,
@@ -149,7 +150,7 @@ impl Disk {
                 // Before it is opened, nothing else checks it.
                 looking_since: Some(Instant::now()),
                 refused: None,
-                physical_device: 0,
+                storage: Storage::default(),
                 space: Space::default(),
                 totals: Totals::default(),
                 read_only: false,
@@ -201,14 +202,14 @@ impl Disk {
 
     /// Serves the disk from now on, unless it was closed while it was opened.
     fn serve(&self, store: &Arc<Store>) {
-        let physical_device = eggs_daemon::device::of(self.path());
+        let storage = Storage::of(self.path());
         {
             let mut state = self.state.lock();
             if state.closed {
                 return;
             }
             (state.store, state.missed) = (Ok(Arc::clone(store)), None);
-            state.physical_device = physical_device;
+            state.storage = storage;
         }
         self.look_at(store);
     }
@@ -333,6 +334,11 @@ impl Disk {
 
     pub fn path(&self) -> &Path {
         &self.config.path
+    }
+
+    /// The storage below the disk when it was last opened.
+    pub(crate) fn storage(&self) -> Storage {
+        self.state.lock().storage.clone()
     }
 
     pub fn config(&self) -> &DiskConfig {
@@ -509,7 +515,7 @@ impl Disk {
         Report {
             known: state.known.or(opening),
             device: state.store.as_ref().ok().map(|store| store.device()),
-            physical_device: state.physical_device,
+            physical_device: state.storage.device(),
             space: state.space,
             totals: state.store.as_ref().map_or(state.totals, |_| fresh.unwrap_or(state.totals)),
             backup_bytes: state.store.as_ref().map_or(0, |store| store.backup_bytes()),

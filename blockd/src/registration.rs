@@ -1,11 +1,12 @@
 //! The reports to shuckle, with every heartbeat.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_blockd_core::index::offered_bytes;
+use eggs_daemon::device::{Tenant, shares};
 use eggs_daemon::registry::{Registry, RegistryCallError};
 use eggs_daemon::{BoxFuture, CancellationToken, Secret};
 use eggs_proto::limits::LEVEL;
@@ -149,26 +150,25 @@ impl Service {
         }
     }
 
-    /// The reports about all disks with known ids. Disks on one file system report equal shares of it, so that the
+    /// The reports about all disks with known ids. Disks that share their space report equal parts of it, so that the
     /// cluster's sum is right.
     pub(crate) fn reports(&self) -> Vec<pb::BlockServiceReport> {
         let reports: Vec<_> = self.disks().iter().map(|disk| (disk, disk.report())).collect();
-        let mut sharing = BTreeMap::<u64, u64>::new();
-        for device in reports.iter().filter_map(|(_, report)| report.device) {
-            *sharing.entry(device).or_default() += 1;
-        }
-        let told = reports.into_iter().filter_map(|(disk, report)| {
+        let tenants = reports
+            .iter()
+            .map(|(disk, report)| Tenant { storage: disk.storage(), is_open: report.device.is_some() });
+        let shares = shares(&Vec::from_iter(tenants));
+        let told = reports.into_iter().zip(shares).filter_map(|((disk, report), share)| {
             let (id, key) = report.known?;
-            let share = report.device.and_then(|device| sharing.get(&device)).copied().unwrap_or(1);
             let blocks_max = disk.config().options.block_limit() as u64;
-            let available_bytes = report.space.available_bytes() / share;
+            let available_bytes = share.free_bytes(report.space.available_bytes());
             Some(pb::BlockServiceReport {
                 id: id.0,
                 key: key.to_vec().into(),
                 storage_class: disk.config().storage_class.into(),
                 failure_domain: disk.config().failure_domain.clone(),
                 path: disk.path().display().to_string(),
-                capacity_bytes: report.space.capacity_bytes / share,
+                capacity_bytes: share.capacity_bytes(report.space.capacity_bytes, report.space.free_bytes),
                 available_bytes: offered_bytes(available_bytes, report.totals.blocks, blocks_max),
                 used_bytes: report.totals.used_bytes + report.backup_bytes,
                 blocks: report.totals.blocks,
@@ -177,7 +177,7 @@ impl Service {
                 read_only: report.read_only,
                 dead_bytes: report.totals.dead_bytes,
                 opening: report.opening,
-                device: report.physical_device,
+                device: share.device,
                 erased_blocks: pb::ErasedBlocks::Freed.into(),
                 backup_bytes: report.backup_bytes,
                 is_encrypted: false,
