@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use eggs_proto::BlockId;
 
+use crate::holes::Freeing;
 use crate::record::Extent;
 
 /// The most blocks on one disk, however much memory there is. Compaction goes through the whole index for each segment.
@@ -19,10 +20,10 @@ const BLOCKS_PER_DISK_MIN: usize = 1 << 10;
 const PEAK_BYTES_PER_BLOCK: u64 = 128;
 /// By default the indexes may take one part in this many of the host's memory at that moment.
 const MEMORY_PARTS: u64 = 2;
-/// A sealed segment is compacted when at least this share of it is dead …
+/// A segment is compacted when at least this share of it is dead …
 const DEAD_SHARE: u64 = 2;
-/// … or this share when room is short …
-const DEAD_SHARE_PRESSED: u64 = 8;
+/// … or this share when the disk is full or idle …
+const DEAD_SHARE_EAGER: u64 = 8;
 /// … and at least this many bytes.
 const DEAD_BYTES_MIN: u64 = 1 << 20;
 
@@ -68,12 +69,26 @@ pub struct SegmentUse {
     pub sealed: bool,
     /// Its dead bytes when it could not be emptied.
     stuck_at: Option<u64>,
+    /// The bytes of holes that the file system may not have freed ([`Index::punched`]).
+    doubtful_bytes: u64,
 }
 
 impl SegmentUse {
     /// Bytes of erased blocks, which compaction would free.
     pub fn dead_bytes(&self) -> u64 {
         self.disk_bytes.saturating_sub(self.live_bytes)
+    }
+
+    /// Whether compaction would free enough for the bytes that it must copy. If `is_eager`, a smaller gain is enough.
+    ///
+    /// Most doubtful holes are in fact free, so they justify a compaction only if that copies no more than their size.
+    pub fn is_wasteful(&self, is_eager: bool) -> bool {
+        let dead = self.dead_bytes();
+        let is_enough =
+            |waste: u64, total: u64, share: u64| waste >= DEAD_BYTES_MIN && waste >= total / share;
+        let doubtful = self.doubtful_bytes;
+        is_enough(dead + doubtful, self.disk_bytes + doubtful, DEAD_SHARE)
+            || (is_eager && is_enough(dead, self.disk_bytes, DEAD_SHARE_EAGER))
     }
 }
 
@@ -135,6 +150,26 @@ impl Index {
         let before = used.disk_bytes;
         used.disk_bytes = before.saturating_add_signed(bytes);
         self.disk_bytes = (self.disk_bytes - before).saturating_add(used.disk_bytes);
+    }
+
+    /// Records a new hole in a segment.
+    ///
+    /// A file system that frees only whole extents keeps the hole if its record shares an extent with others. That happens to records
+    /// of earlier releases, and in segments that were copied or defragmented. No unprivileged call shows it, so the hole is doubtful.
+    pub fn punched(&mut self, segment: u32, bytes: u32, freeing: Freeing) {
+        self.grow(segment, -i64::from(bytes));
+        if freeing == Freeing::Extents {
+            self.segments.entry(segment).or_default().doubtful_bytes += u64::from(bytes);
+        }
+    }
+
+    /// Sets the space of a segment from its file's length and allocated bytes. Space after the end does not count, because XFS
+    /// allocates ahead and takes that back by itself.
+    pub fn measured_file(&mut self, segment: u32, length: u64, allocated_bytes: u64, freeing: Freeing) {
+        self.measured(segment, allocated_bytes.min(length));
+        if freeing == Freeing::Extents {
+            self.segments.entry(segment).or_default().doubtful_bytes = length.saturating_sub(allocated_bytes);
+        }
     }
 
     /// Sets the measured space of a segment.
@@ -203,14 +238,12 @@ impl Index {
     }
 
     /// The sealed segment that frees the most space for the bytes that must be copied, if one is worth it: an empty one
-    /// first, then the one with the largest dead share. `pressed` means that room is short.
-    pub fn victim(&self, pressed: bool) -> Option<u32> {
-        let share = if pressed { DEAD_SHARE_PRESSED } else { DEAD_SHARE };
+    /// first, then the one with the largest dead share. `is_eager` means that the disk is full or idle.
+    pub fn victim(&self, is_eager: bool) -> Option<u32> {
         let worth = |used: &SegmentUse| {
             let dead = used.dead_bytes();
             let more_than_when_stuck = used.stuck_at.is_none_or(|then| dead > then + DEAD_BYTES_MIN);
-            used.live_blocks == 0
-                || (more_than_when_stuck && dead >= DEAD_BYTES_MIN && dead >= used.disk_bytes / share)
+            used.live_blocks == 0 || (more_than_when_stuck && used.is_wasteful(is_eager))
         };
         // In per mille, to compare without fractions.
         let dead_share = |used: &SegmentUse| {
@@ -274,6 +307,33 @@ mod tests {
         assert_eq!(index.victim(true), None);
         index.measured(1, (9 << 20) / 4);
         assert_eq!(index.victim(true), Some(1));
+    }
+
+    #[test]
+    fn doubtful_holes_are_compacted_when_they_are_half_of_a_segment() {
+        for (freeing, hole_mib, victim) in
+            [(Freeing::Pages, 9, None), (Freeing::Extents, 7, None), (Freeing::Extents, 9, Some(1))]
+        {
+            let mut index = Index::default();
+            index.put(BlockId(1), place(1, 0, 8 << 20));
+            index.seal(1);
+            let (live, hole) = (index.totals().used_bytes, hole_mib << 20);
+            let mut reopened = index.clone();
+            index.measured(1, live + u64::from(hole));
+            index.punched(1, hole, freeing);
+            reopened.measured_file(1, live + u64::from(hole), live, freeing);
+            assert_eq!(index, reopened);
+            assert_eq!(index.totals().dead_bytes, 0);
+            assert_eq!([index.victim(false), index.victim(true)], [victim; 2]);
+        }
+    }
+
+    #[test]
+    fn space_after_the_end_of_a_segment_is_not_dead() {
+        let mut index = Index::default();
+        index.put(BlockId(1), place(1, 0, 8 << 20));
+        index.measured_file(1, index.totals().used_bytes, 16 << 20, Freeing::Pages);
+        assert_eq!(index.totals().dead_bytes, 0);
     }
 
     proptest! {

@@ -2,7 +2,7 @@
 //!
 //! Read [`identity`] (what makes a folder a disk), [`record`] (how a block lies in a segment), [`index`] (where each
 //! block lies), [`journal`] (the same on disk) and [`recovery`] (how the contents of a disk are found when it is
-//! opened). Then read [`admission`] (which requests are accepted), and [`fence`] (which cluster may use a disk). A bucket
+//! opened). [`holes`] says how the space of an erased block is freed. Then read [`admission`] (which requests are accepted), and [`fence`] (which cluster may use a disk). A bucket
 //! has [`bucket_identity`] and [`owner`].
 //!
 //! # Invariants
@@ -40,6 +40,7 @@
 pub mod admission;
 pub mod bucket_identity;
 pub mod fence;
+pub mod holes;
 pub mod identity;
 pub mod index;
 pub mod journal;

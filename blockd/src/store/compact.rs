@@ -34,14 +34,24 @@ impl Store {
         let wanted = self.books.lock().wants_rewriting();
         // Compaction works without this, and may make the room that it needs.
         let rewritten = if wanted { self.rewrite_journal() } else { Ok(()) };
+        let is_eager = self.is_full_or_idle()?;
+        let sealed = [&self.small, &self.large].map(|lane| lane.seal_if_wasteful(self, is_eager));
         while !stop() {
-            let pressed = self.space()?.available_bytes() == 0;
-            let Some(victim) = self.books.lock().index.victim(pressed) else { break };
+            let is_eager = self.is_full_or_idle()?;
+            let Some(victim) = self.books.lock().index.victim(is_eager) else { break };
             if !self.compact(victim, stop)? {
                 break;
             }
         }
-        rewritten
+        let blocks = self.books.lock().index.len();
+        *self.maintained_blocks.lock() = Some(blocks);
+        sealed.into_iter().fold(rewritten, Result::and)
+    }
+
+    fn is_full_or_idle(&self) -> Result<bool, StoreError> {
+        let blocks = self.books.lock().index.len();
+        let is_idle = *self.maintained_blocks.lock() == Some(blocks);
+        Ok(is_idle || self.space()?.available_bytes() == 0)
     }
 
     /// Empties and removes a sealed segment. Returns false if it did not finish.
@@ -65,6 +75,8 @@ impl Store {
                     std::thread::sleep(Duration::from_millis(10).min(due));
                 }
             }
+            // Otherwise the copies could take more space than the compaction frees.
+            self.small.trim();
         }
         if live() > 0 {
             // A block in it is being changed, or cannot be read. It is not tried again until more of it is dead.

@@ -220,6 +220,12 @@ impl DiskFile {
         Ok(rfs::ftruncate(&self.file, length)?)
     }
 
+    /// Frees the space after the end of a file of this length. XFS allocates up to as much again as a growing file has.
+    pub fn trim(&self, length: u64) {
+        // A failure only delays the freeing.
+        let _ = self.truncate(length);
+    }
+
     /// The length of the file, and the room that it takes on the disk.
     ///
     /// # Errors

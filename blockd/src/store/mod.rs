@@ -39,6 +39,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use eggs_blockd_core::admission::Space;
+use eggs_blockd_core::holes::Freeing;
 use eggs_blockd_core::record::{Record, Seal};
 use eggs_blockd_core::{Identity, Location};
 use eggs_proto::{BlockError, BlockId};
@@ -192,6 +193,9 @@ pub struct Store {
     /// The disk was mounted read-only when it was opened, so nothing is written to it.
     read_only: bool,
     segment_bytes: u32,
+    freeing: Freeing,
+    /// The number of blocks after the last maintenance. The disk counts as idle while that has not changed.
+    maintained_blocks: Mutex<Option<usize>>,
     books: Mutex<Books>,
     /// The last known totals.
     totals: Mutex<Totals>,
@@ -205,6 +209,8 @@ pub struct Store {
     unclaimed: Condvar,
     /// Bytes that blocks on their way may still need.
     promised: AtomicU64,
+    /// On btrfs, the bytes that were admitted since the last commit that this store has asked for.
+    uncommitted: Mutex<u64>,
     backups: Backups,
     pub counters: Counters,
 }
@@ -241,7 +247,7 @@ impl Store {
         &self.path
     }
 
-    /// The device of the disk's folder. Disks with the same device share its space.
+    /// The device number of the disk's folder.
     pub fn device(&self) -> u64 {
         self.place.0
     }
@@ -317,6 +323,22 @@ impl Store {
         let free = if read_only { 0 } else { stat.f_bavail };
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize).min(*CAPACITY_BYTES_MAX);
         Ok(Space { capacity_bytes: bytes(stat.f_blocks), free_bytes: bytes(free) })
+    }
+
+    /// Btrfs counts written bytes as used only after its next commit, up to 30 s later, so writers could use up the reserve meanwhile.
+    /// This forces a commit if the bytes since the last one could have filled the disk.
+    fn admit_on_btrfs(&self, bytes: u64, promised: u64) -> Result<(), StoreError> {
+        let mut uncommitted = self.uncommitted.lock();
+        let mut space = self.space()?;
+        if *uncommitted > 0 && space.admit_bytes(bytes, promised.saturating_add(*uncommitted)).is_err() {
+            // The block's own write and sync will show whether the disk fails.
+            let _ = rfs::syncfs(&self.root);
+            *uncommitted = promised;
+            space = self.space()?;
+        }
+        space.admit_bytes(bytes, promised)?;
+        *uncommitted += bytes;
+        Ok(())
     }
 
     /// What the disk holds, or held a moment ago. This never waits for the disk, unlike functions that change it.
@@ -448,10 +470,17 @@ impl Store {
 
     /// Frees the room of an erased record.
     fn punch(&self, segment: &Segment, place: Location) {
-        if let Some((start, end)) = place.extent().hole()
+        if let Some(Range { start, end }) = self.freeing.hole(place)
             && segment.file.punch(u64::from(start), u64::from(end - start))
         {
-            self.grow(place.segment, -i64::from(end - start));
+            self.books.lock().index.punched(place.segment, end - start, self.freeing);
+        }
+    }
+
+    /// Gives a record an extent of its own, if the file system could not free it otherwise. The write that follows reports a full disk.
+    fn allocate_apart(&self, segment: &Segment, place: Location, write_offset: u32) {
+        if let Some(Range { start, end }) = self.freeing.own_extent(place, write_offset) {
+            let _ = segment.file.allocate(u64::from(start), u64::from(end - start), true);
         }
     }
 
@@ -532,6 +561,7 @@ impl Store {
     fn seal(&self, segment: &Segment, end: u32) -> Result<(), StoreError> {
         let bytes = Record::seal().encode(self.seal_key(), segment.number, u64::from(end));
         segment.file.write_all(&bytes, u64::from(end)).map_err(io_error("seal a segment"))?;
+        segment.file.trim(u64::from(end) + bytes.len() as u64);
         segment.sync(self)?;
         self.books.lock().sealed(segment.number);
         Ok(())
@@ -606,7 +636,10 @@ impl Promise {
         }
         let promised = store.promised.fetch_add(bytes, Ordering::Relaxed);
         let promise = Promise { store: Arc::clone(store), bytes };
-        store.space()?.admit_bytes(bytes, promised)?;
+        match store.freeing {
+            Freeing::Pages => store.space()?.admit_bytes(bytes, promised)?,
+            Freeing::Extents => store.admit_on_btrfs(bytes, promised)?,
+        }
         Ok(promise)
     }
 }

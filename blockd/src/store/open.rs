@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use eggs_blockd_core::holes::Freeing;
 use eggs_blockd_core::index::{BLOCKS_PER_DISK_DEFAULT, BLOCKS_PER_DISK_MAX};
 use eggs_blockd_core::journal::{self, ENTRY_BYTES, End, Entry};
 use eggs_blockd_core::record::{Kind, Record, SEGMENT_BYTES_MAX};
@@ -110,6 +111,8 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
 
     let mut store = Store {
         segment_bytes: options.segment_bytes.unwrap_or(share),
+        freeing: freeing(&root).map_err(OpenProblem::io("ask for its file system"))?,
+        maintained_blocks: Mutex::default(),
         identity,
         identity_bytes,
         path: path.to_owned(),
@@ -129,6 +132,7 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
         claims: Mutex::default(),
         unclaimed: Condvar::new(),
         promised: AtomicU64::new(0),
+        uncommitted: Mutex::default(),
         backups: Backups::default(),
         counters: Counters::default(),
     };
@@ -159,6 +163,12 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     }
     store.open_backups();
     Ok(store)
+}
+
+fn freeing(root: &OwnedFd) -> Result<Freeing, Errno> {
+    const BTRFS_SUPER_MAGIC: u32 = 0x9123_683e;
+    let is_btrfs = rfs::fstatfs(root)?.f_type as u32 == BTRFS_SUPER_MAGIC;
+    Ok(if is_btrfs { Freeing::Extents } else { Freeing::Pages })
 }
 
 fn open_problem(error: StoreError) -> OpenProblem {
@@ -359,8 +369,9 @@ impl Store {
                 Err(Errno::NOENT) => continue,
                 Err(error) => return Err(OpenProblem::io("look at a segment")(error)),
             };
-            self.books.lock().index.measured(number, stat.st_blocks as u64 * 512);
-            lengths.insert(number, stat.st_size as u64);
+            let (length, allocated_bytes) = (stat.st_size as u64, stat.st_blocks as u64 * 512);
+            self.books.lock().index.measured_file(number, length, allocated_bytes, self.freeing);
+            lengths.insert(number, length);
         }
         let mut cut = BTreeMap::<u32, u64>::new();
         for (_, place) in self.books.lock().index.blocks() {

@@ -197,6 +197,9 @@ impl Lane {
             end = extent.end;
         }
         let hold = Hold::take(store, &segment);
+        for &place in &places {
+            store.allocate_apart(&segment, place, start);
+        }
         if let Err(error) = segment.file.write_all(&bytes, u64::from(start)) {
             if segment.file.truncate(u64::from(start)).is_err() {
                 // There may be unused records after its end, which the next opening will find.
@@ -219,6 +222,8 @@ impl Lane {
         let (segment, offset) = (Arc::clone(&open.segment), open.end);
         let extent = record.extent(offset);
         let hold = Hold::take(store, &segment);
+        let place = Location { segment: segment.number, offset, size: record.size, crc: record.crc };
+        store.allocate_apart(&segment, place, offset);
         if store.is_hard_disk() {
             // ext4 would place a header that is written first apart from its block, which costs each read a second seek. The caller
             // allocates again, and handles a failure.
@@ -229,7 +234,33 @@ impl Lane {
         open.end = extent.end;
         store.grow(segment.number, extent.bytes() as i64);
         drop(slot);
-        Ok((hold, Location { segment: segment.number, offset, size: record.size, crc: record.crc }))
+        Ok((hold, place))
+    }
+
+    /// Seals the open segment early if it is worth compacting, because only sealed segments are compacted.
+    ///
+    /// # Errors
+    /// Those of the disk. The segment stays open then, so that a later call can try again.
+    pub fn seal_if_wasteful(&self, store: &Store, is_eager: bool) -> Result<(), StoreError> {
+        let mut slot = self.open.lock();
+        let Some(Open { segment, end }) = &*slot else { return Ok(()) };
+        // Unfinished records are not in the index yet, so they would look dead.
+        if segment.holds.load(Ordering::Acquire) > 1 || segment.group.has_failed() {
+            return Ok(());
+        }
+        let used = store.books.lock().index.segment(segment.number);
+        if used.is_some_and(|used| used.is_wasteful(is_eager)) {
+            store.seal(segment, *end)?;
+            *slot = None;
+        }
+        Ok(())
+    }
+
+    /// Frees the space that the file system has allocated ahead of the open segment's end.
+    pub fn trim(&self) {
+        if let Some(Open { segment, end }) = &*self.open.lock() {
+            segment.file.trim(u64::from(*end));
+        }
     }
 
     /// The open segment, or a new one if that has no room.

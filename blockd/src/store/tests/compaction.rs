@@ -66,6 +66,61 @@ fn dead_segments_go_and_half_dead_ones_are_moved() {
 }
 
 #[test]
+fn an_open_segment_is_compacted_when_half_is_dead_or_the_disk_is_idle() {
+    let (folder, store) = disk();
+    let mut all = blocks(&[3000; 4000]);
+    let written = store.write_many(all.iter().map(|(id, bytes)| wanted(*id, bytes)).collect());
+    assert!(written.iter().all(Result::is_ok));
+    let mut erase = |count: usize| {
+        let ids = Vec::from_iter(all.drain(..count).map(|(id, _)| id));
+        assert!(store.erase_many(&ids).iter().all(Result::is_ok));
+    };
+    let dead_after_maintenance = || {
+        store.maintain(&never).unwrap();
+        store.totals().dead_bytes
+    };
+    erase(2400);
+    assert_eq!(dead_after_maintenance(), 0);
+    erase(400);
+    assert!(dead_after_maintenance() > 1 << 20);
+    assert_eq!(dead_after_maintenance(), 0);
+    assert_eq!(segments(folder.path()), 1);
+    holds_still(&store, &all);
+    let copy = copied(folder.path());
+    holds_still(&open(copy.path()), &all);
+    fs::remove_file(copy.path().join("journal")).unwrap();
+    holds_still(&open(copy.path()), &all);
+}
+
+#[test]
+fn an_arriving_block_does_not_seal_its_segment() {
+    let (_folder, store) = disk();
+    let bytes = contents(1, 2 << 20);
+    let mut arriving = begin(&store, block(1), &bytes);
+    store.maintain(&never).unwrap();
+    assert!(store.books.lock().index.segments().map(|(_, used)| used.sealed).eq([false]));
+    for piece in bytes.chunks(100_000) {
+        arriving.append(&Bytes::copy_from_slice(piece)).unwrap();
+    }
+    arriving.finish().unwrap();
+    assert_eq!(read(&store, block(1)).unwrap(), bytes);
+}
+
+#[test]
+fn an_early_seal_is_repeated_after_the_disk_was_full() {
+    let folder = closed_disk();
+    let (store, faults) = open_faulty(folder.path());
+    let all = blocks(&[3000; 500]);
+    let written = store.write_many(all.iter().map(|(id, bytes)| wanted(*id, bytes)).collect());
+    assert!(written.iter().all(Result::is_ok));
+    assert!(store.erase_many(&listed(&store)).iter().all(Result::is_ok));
+    faults.set(vec![fault(Doing::Write, ".seg", Some(Errno::NOSPC), 1)]);
+    assert_eq!(code(store.maintain(&never)), Some(BlockError::NoSpace));
+    store.maintain(&never).unwrap();
+    assert_eq!(segments(folder.path()), 0);
+}
+
+#[test]
 fn a_crash_in_mid_compaction_loses_nothing_and_revives_nothing() {
     let (folder, store, all) = filled();
     for (id, _) in all.iter().step_by(2) {
