@@ -8,6 +8,7 @@ mod csi_node;
 mod cuts;
 mod drives;
 pub mod encrypted;
+mod file_systems;
 mod full_disk;
 mod heavy_crash;
 mod idle_drives;

@@ -62,6 +62,17 @@ pub const OF_SUITE: &[Need] = &[
         ],
     },
     Need {
+        what: "ext4, XFS and btrfs on loop devices",
+        probe: "mkdir disk; for kind in ext4 xfs btrfs; do \
+                truncate -s 300M $kind; mkfs.$kind -q $kind; unshare --mount mount -o loop $kind disk; done",
+        tests: &["^root::file_systems::"],
+    },
+    Need {
+        what: "mergerfs",
+        probe: "exec 3<>/dev/fuse; command -v mergerfs",
+        tests: &["^root::file_systems::a_mergerfs"],
+    },
+    Need {
         what: "network namespaces, ip and tc",
         probe: "unshare --net sh -ec 'ip link add switch type bridge; \
                 ip link add left type veth peer name right; tc qdisc add dev left clsact'",
