@@ -1,5 +1,6 @@
 //! Connecting to a cluster.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use eggs_wire::Trust;
@@ -8,7 +9,7 @@ use futures_util::future::BoxFuture;
 use crate::Client;
 use crate::connection::login::Login;
 use crate::connection::registry;
-use crate::error::Result;
+use crate::error::{ClientError, Result};
 use crate::types::{ClusterSecret, Options};
 
 /// # Connecting
@@ -33,6 +34,7 @@ pub struct ClientBuilder {
     /// If there are any, they replace those of `options`.
     addresses: Vec<String>,
     login: Option<Login>,
+    renewal_file: Option<PathBuf>,
 }
 
 impl From<Options> for ClientBuilder {
@@ -56,6 +58,13 @@ impl ClientBuilder {
     /// Connects to the cluster of this login, as its user. The login has the addresses, so other addresses and the secret are ignored.
     pub fn login(mut self, login: Login) -> Self {
         self.login = Some(login);
+        self
+    }
+
+    /// Names the file from which the [`login`](Self::login) was loaded. If the cluster rejects the login later, the client continues with a
+    /// renewed login of the same user in that file. A client that finds its login by itself always does so.
+    pub fn renew_login_from(mut self, file: impl Into<PathBuf>) -> Self {
+        self.renewal_file = Some(file.into());
         self
     }
 
@@ -115,12 +124,22 @@ impl ClientBuilder {
     /// Without a login or the secret, the client uses the login in the file that `EGGS_LOGIN_FILE` names, or else the one that
     /// `eggsctl login` has stored, if that is for one of the addresses. A closed cluster needs a login, unless it runs on this host as the
     /// same user. The file of the login gets the addresses of hosts that join the registry later.
+    ///
+    /// If a closed cluster at another address rejects the client, the stored login is tried there, too. A login is sent only after
+    /// the server has proved in TLS that it belongs to the login's cluster.
     pub fn connect(self) -> BoxFuture<'static, Result<Client>> {
-        let ClientBuilder { mut options, addresses, login } = self;
+        let ClientBuilder { mut options, addresses, login, renewal_file } = self;
         Box::pin(async move {
             if let Some(login) = login {
                 let options = Options { shuckle: login.addresses.clone(), secret: None, ..options };
-                return Ok(Client::new(registry::join(options, Some(login), None).await?));
+                // A builder may be used again long after its login was loaded.
+                let renewed = match &renewal_file {
+                    Some(file) => login.renewed_in(file).await,
+                    None => None,
+                };
+                let shared = registry::join(options, renewed.or(Some(login)), None).await?;
+                renewal_file.into_iter().for_each(|file| shared.renew_login_from(file));
+                return Ok(Client::new(shared));
             }
             if !addresses.is_empty() {
                 options.shuckle = addresses;
@@ -131,8 +150,26 @@ impl ClientBuilder {
             };
             let is_unused = login.is_none() && options.secret.is_none();
             let file = login.as_ref().and_then(|_| Login::file());
-            let joined = registry::join(options, login, file).await;
-            joined.map(Client::new).map_err(|error| if is_unused { Login::explain(error) } else { error })
+            match registry::join(options.clone(), login, file).await {
+                Err(refusal) if is_unused && refusal.is_shut_out() => {
+                    connect_at_new_address(options, refusal).await
+                }
+                joined => joined.map(Client::new),
+            }
         })
+    }
+}
+
+/// Tries the stored login at addresses that it does not list, after these have rejected a client without a login.
+///
+/// The login's file does not get these addresses. A copy or a trial restore of the cluster has the same identity, and later commands
+/// must not go there by accident.
+async fn connect_at_new_address(options: Options, refusal: ClientError) -> Result<Client> {
+    let Some(file) = Login::file() else { return Err(ClientError::login_without_home()) };
+    let Some(login) = Login::find()? else { return Err(refusal) };
+    let addresses = login.addresses.clone();
+    match registry::join(options, Some(login), None).await {
+        Err(error) if error.is_other_cluster() => Err(ClientError::login_elsewhere(&addresses, &file)),
+        joined => joined.inspect(|shared| shared.renew_login_from(file)).map(Client::new),
     }
 }

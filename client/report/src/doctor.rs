@@ -15,7 +15,7 @@ mod write;
 use std::time::Duration;
 
 pub use advice::{
-    CLOSERS_ADVICE, CLOSERS_UNKNOWN, OPEN, QUORUM_ADVICE, advice_without_answer, close_command,
+    CLOSERS_ADVICE, CLOSERS_UNKNOWN, LOGIN_ADVICE, OPEN, QUORUM_ADVICE, advice_without_answer, close_command,
 };
 use eggs_client::Client;
 use eggs_proto::InodeId;
@@ -42,6 +42,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 pub struct Doctor<'a> {
     client: &'a Client,
     write: bool,
+    rejected_logins: Vec<String>,
 }
 
 /// What a [`Doctor`] has found.
@@ -61,13 +62,19 @@ pub struct Diagnosis {
 
 impl<'a> Doctor<'a> {
     pub fn new(client: &'a Client) -> Doctor<'a> {
-        Doctor { client, write: false }
+        Doctor { client, write: false, rejected_logins: Vec::new() }
     }
 
     /// Also stores a nameless file of each layout that the policies name, and reads its blocks back.
     #[must_use]
     pub fn write(self, write: bool) -> Doctor<'a> {
         Doctor { write, ..self }
+    }
+
+    /// Adds a problem for each description of a mount whose login the cluster rejects. Only the host of such a mount knows about it.
+    #[must_use]
+    pub fn rejected_logins(self, rejected_logins: Vec<String>) -> Doctor<'a> {
+        Doctor { rejected_logins, ..self }
     }
 
     /// Fails only if the registry does not answer.
@@ -114,6 +121,9 @@ impl<'a> Doctor<'a> {
         let begun = unfinished::named(begun, UNFINISHED_BYTES_MIN, times::now());
         found.extend(begun.map(|what| note(Kind::UnfinishedFiles, what, unfinished::ADVICE)));
         found.extend(mounts(client).await);
+        found.extend(
+            self.rejected_logins.into_iter().map(|what| problem(Kind::LoginRejected, what, LOGIN_ADVICE)),
+        );
         name_hot_directories(client, &map, &mut found).await;
         let (problems, notes): (Vec<_>, Vec<_>) =
             found.into_iter().map(Finding::of).partition(|finding| !finding.is_note);

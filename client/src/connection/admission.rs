@@ -39,6 +39,7 @@ impl Shared {
 
     /// From the next map on, the file gets the addresses of new replicas of the registry.
     pub fn keep_login_in(&self, file: PathBuf) {
+        self.renew_login_from(file.clone());
         if let Some(passes) = &self.passes {
             let _ = passes.file.set(file);
         }
@@ -48,7 +49,7 @@ impl Shared {
     /// there.
     pub fn keep_addresses(&self, map: &pb::ClusterMapReply) {
         let Some(passes) = &self.passes else { return };
-        let Some((file, login)) = passes.file.get().zip(self.login()) else { return };
+        let Some((file, login)) = passes.file.get().zip(self.current_login()) else { return };
         // A cluster that lets this client in for another reason is not the one that the login is for.
         if self.role().is_none() {
             return;
@@ -59,7 +60,7 @@ impl Shared {
             return;
         }
         kept.clone_from(&seen);
-        let (login, file) = (login.clone(), file.clone());
+        let file = file.clone();
         self.tasks.spawn_blocking(move || {
             if let Err(error) = login.add_addresses(&file, &seen) {
                 tracing::debug!(%error, "login file not updated");
@@ -230,8 +231,15 @@ impl Shared {
 
     /// Asks for an access key, with the login of a gateway or with the cluster secret.
     pub async fn get_access_key(self: &Arc<Self>, id: &str, timeout: Duration) -> Result<pb::OpenAccessKey> {
-        let get = pb::GetAccessKey { id: id.to_owned(), login: self.login().map(shown) };
-        match self.registry(registry_request::Op::GetAccessKey(get), timeout).await? {
+        let ask = |login: Option<Login>| {
+            let get = pb::GetAccessKey { id: id.to_owned(), login: login.as_ref().map(shown) };
+            self.registry(registry_request::Op::GetAccessKey(get), timeout)
+        };
+        let answer = match self.login() {
+            Some(first) => self.with_current_login(first, |login| ask(Some(login))).await,
+            None => ask(None).await,
+        };
+        match answer? {
             registry_reply::Result::AccessKey(key) => Ok(key),
             _ => Err(ClientError::other_reply("an access key")),
         }
@@ -245,7 +253,13 @@ impl Shared {
     ) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let answer = match &passes.source {
-                Source::Login(login) => self.exchange(login, timeout).await,
+                Source::Login(first) => {
+                    self.with_current_login(
+                        first,
+                        |login| async move { self.exchange(&login, timeout).await },
+                    )
+                    .await
+                }
                 Source::Key { gateway, id, .. } => {
                     gateway.get_access_key(id, timeout).await.map(|key| key.pass.unwrap_or_default())
                 }
@@ -258,10 +272,12 @@ impl Shared {
             match answer {
                 Ok(pass) => {
                     self.take_pass(&pass);
+                    self.note_login_accepted(true);
                     Ok(true)
                 }
                 Err(ClientError::Refused { .. }) => {
                     passes.asked.lock().rights = None;
+                    self.note_login_accepted(false);
                     Ok(false)
                 }
                 Err(error) => Err(error),

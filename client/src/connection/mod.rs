@@ -18,6 +18,7 @@ pub(crate) mod peer;
 pub(crate) mod placement_cache;
 pub(crate) mod pool;
 pub(crate) mod registry;
+mod renewal;
 mod request_limit;
 pub(crate) mod requests;
 pub(crate) mod sending;

@@ -9,6 +9,7 @@ use eggs_proto::pb;
 use parking_lot::Mutex;
 
 use crate::connection::login::Login;
+use crate::connection::renewal::Renewal;
 use crate::connection::shared::Shared;
 use crate::connection::visitors::PassIssuer;
 
@@ -38,6 +39,7 @@ pub(crate) struct Passes {
     pub file: OnceLock<PathBuf>,
     /// Addresses of the registry that are in the file, or that this client has tried to add.
     pub kept: Mutex<Vec<String>>,
+    pub renewal: Renewal,
     pub asked: Mutex<Asked>,
     /// Held by the task that asks for a pass.
     pub asking: tokio::sync::Mutex<()>,
@@ -85,6 +87,7 @@ impl Passes {
             source,
             file: OnceLock::new(),
             kept,
+            renewal: Renewal::default(),
             asked: Mutex::default(),
             asking: tokio::sync::Mutex::default(),
         }

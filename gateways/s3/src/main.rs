@@ -27,7 +27,7 @@ async fn serve(args: GatewayArgs, stop: CancellationToken) -> anyhow::Result<()>
         (Some(file), _) => {
             let mut login = Login::load(file)?;
             login.addresses = with_remembered(&login.addresses);
-            Client::builder().login(login)
+            Client::builder().login(login).renew_login_from(file)
         }
         (None, Some(file)) => {
             let secret = Secret::load(file)?;

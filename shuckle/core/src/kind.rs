@@ -120,6 +120,8 @@ pub enum Kind {
     NewerBackup,
     /// `sync --follow` does not run for a copy here, or completes no round.
     FollowerStopped,
+    /// The cluster rejects the login of a mount on the machine that asks.
+    LoginRejected,
 }
 
 impl Kind {

@@ -1,7 +1,10 @@
 //! `doctor`: checks a cluster, and says what to do about what it finds.
 
 use clap::Args;
+use eggs_mount::Running;
+use eggs_proto::ClusterId;
 use eggs_report::doctor::advice_without_answer;
+use eggs_trees::path::escape;
 
 use crate::args::JsonFlag;
 use crate::context::Context;
@@ -9,7 +12,8 @@ use crate::failure::{Failure, Outcome};
 
 /// Check the cluster, and say how to solve each problem
 ///
-/// Checks hosts, clocks, versions, disks, space, failure domains and settings, and whether this machine can reach every service.
+/// Checks hosts, clocks, versions, disks, space, failure domains and settings, whether this machine can reach every service, and
+/// the logins of its mounts.
 /// Problems come first, each with what to do about it. Notes name things that work, but perhaps not as you want. The exit code is 1 if
 /// there are problems.
 #[derive(Debug, Args)]
@@ -34,7 +38,10 @@ impl Doctor {
     }
 
     async fn diagnose(self, context: &Context) -> Outcome {
-        let diagnosis = eggs_report::Doctor::new(context.client().await?).write(self.write).run().await?;
+        let client = context.client().await?;
+        let rejected = rejected_logins(client.cluster_id());
+        let diagnosis =
+            eggs_report::Doctor::new(client).write(self.write).rejected_logins(rejected).run().await?;
         let out = &context.out;
         if !diagnosis.problems.is_empty() {
             out.fail();
@@ -62,4 +69,15 @@ impl Doctor {
         }
         Ok(())
     }
+}
+
+/// Describes this user's mounts on this host whose logins the cluster rejects.
+fn rejected_logins(cluster: ClusterId) -> Vec<String> {
+    let describe = |mount: &Running| {
+        let rejection =
+            mount.login_rejection().filter(|rejection| rejection.cluster == cluster.to_string())?;
+        let what = format!("{} denies all access: {}", mount.mountpoint.display(), rejection.problem);
+        Some(escape(what.as_bytes()))
+    };
+    Running::all().iter().filter_map(describe).collect()
 }

@@ -10,7 +10,7 @@ use eggs_client::{Client, ClientError, KnownMount, KnownMounts, MountWarnings, R
 use eggs_mount::{Mounted, Running, split_source, this_host};
 use eggs_proto::Time;
 use eggs_proto::names::mount_text;
-use eggs_report::doctor::{CLOSERS_ADVICE, CLOSERS_UNKNOWN};
+use eggs_report::doctor::{CLOSERS_ADVICE, CLOSERS_UNKNOWN, LOGIN_ADVICE};
 use eggs_trees::path::{escape, quoted};
 use eggs_trees::{About, times};
 use serde::Serialize;
@@ -55,6 +55,8 @@ struct JsonMount {
     waiting: Option<u64>,
     errors: Option<u64>,
     last_error: Option<String>,
+    /// Describes the problem if the cluster rejects the mount's login. This is known only for mounts of this user on this host.
+    login_rejected: Option<String>,
     /// When the mount last reported to the registry.
     last_seen_ns: u64,
     last_seen: Option<String>,
@@ -83,6 +85,7 @@ impl JsonMount {
             waiting: running.map(|running| running.waiting),
             errors: running.map(|running| running.errors),
             last_error: running.and_then(|running| running.last_error.clone()),
+            login_rejected: running.and_then(Running::login_rejection).map(|rejection| rejection.problem),
             last_seen_ns: 0,
             last_seen: None,
             closers_unknown: warnings.closers_unknown,
@@ -103,6 +106,7 @@ impl JsonMount {
             waiting: Some(report.waiting),
             errors: Some(report.errors),
             last_error: Some(report.last_error).filter(|error| !error.is_empty()),
+            login_rejected: None,
             last_seen_ns: last_seen.0,
             last_seen: json_time(last_seen),
             closers_unknown: warnings.closers_unknown,
@@ -122,7 +126,9 @@ impl JsonMount {
         });
         let error = self.last_error.as_ref().map(|error| escape(error.as_bytes()));
         let closers = self.closers_unknown.then(|| format!("{CLOSERS_UNKNOWN}; {CLOSERS_ADVICE}"));
-        [error, closers, unfinished].into_iter().flatten()
+        let login =
+            self.login_rejected.as_ref().map(|what| format!("{}; {LOGIN_ADVICE}", escape(what.as_bytes())));
+        [login, error, closers, unfinished].into_iter().flatten()
     }
 
     /// Whether `heard`, a mount that the registry lists, is this mount.
@@ -221,6 +227,7 @@ fn text(mounts: &[JsonMount], now: Time) -> String {
             escape(mount.source.as_bytes()),
             match mount.state {
                 AWAY => format!("unreachable, {}", times::last_seen(Time(mount.last_seen_ns), now)),
+                _ if mount.login_rejected.is_some() => "login rejected".to_owned(),
                 state => state.to_owned(),
             },
             mount.version.as_ref().map_or_else(|| "-".to_owned(), |version| escape(version.as_bytes())),
@@ -270,6 +277,7 @@ mod tests {
             waiting: Some(0),
             errors: Some(1),
             last_error: Some("stat of /a: no answer".to_owned()),
+            login_rejected: None,
             last_seen_ns: 0,
             last_seen: None,
             closers_unknown: false,

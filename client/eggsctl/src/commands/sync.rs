@@ -34,6 +34,8 @@ const SOURCE_CLOSE_MAX: Duration = Duration::from_secs(5);
 /// differ. Extended attributes that only DST has stay, unless SRC is its own history.
 /// What is replaced or removed in the cluster can be restored.
 ///
+/// A file in the cluster is also copied again if the cluster knows that it has lost data.
+///
 /// If it is interrupted, run the same command again: files of 64 MiB or more continue where they stopped.
 ///
 /// With --source-login, SRC is in the cluster of that login, which is only read. With --follow, DST is kept like it, in
@@ -46,7 +48,8 @@ pub struct Sync {
     /// removes first if a quota has no room for both
     #[arg(long)]
     delete: bool,
-    /// Compare checksums of files of the same size, not their modification times
+    /// Compare checksums of files of the same size, not their modification times. If DST is in the cluster, also read
+    /// its files, and replace those that are damaged
     #[arg(short, long)]
     checksum: bool,
     /// Neither copy nor remove what matches; can be repeated. A pattern with a `/` is for the path below SRC, others
@@ -137,7 +140,7 @@ impl Sync {
         let Location::Cluster(from) = &source else { return usage("with --source-login, SRC") };
         let login = Login::load(file)?;
         let (addresses, timeout) = (login.addresses.clone(), context.global.timeout());
-        let connection = Client::builder().login(login).timeout(timeout);
+        let connection = Client::builder().login(login).renew_login_from(file).timeout(timeout);
         if self.follow {
             let Location::Cluster(to) = &destination else { return usage("with --follow, DST") };
             return self.follow(context, connection, from, to).await;

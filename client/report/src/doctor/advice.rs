@@ -11,6 +11,9 @@ pub const OPEN: &str = "this cluster is open: everybody who reaches it can read,
 pub const CLOSERS_UNKNOWN: &str =
     "cannot tell who closes files, so a killed program may replace older contents with half a file";
 pub const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, in the pid namespace of its programs and with CAP_SYS_PTRACE (docs/use/mount.md, \"In containers\")";
+/// The next step for a mount whose login the cluster rejects.
+pub const LOGIN_ADVICE: &str = "ask an admin to extend it (`eggsctl user set NAME --expires 90d`), or put a new login of the same user \
+                                (`eggsctl user renew NAME`) into that file; the mount then continues by itself";
 /// What to do if most replicas of the registry are down.
 pub const QUORUM_ADVICE: &str = eggs_shuckle_core::findings::QUORUM_ADVICE;
 

@@ -65,7 +65,7 @@ fn about(kind: Kind) -> &'static str {
         DirectoryLost => "directories",
         Open => "access",
         NoJanitor => "janitor",
-        ClosersUnknown => "mounts",
+        ClosersUnknown | LoginRejected => "mounts",
         WriteFailed => "write",
         _ => "health",
     }

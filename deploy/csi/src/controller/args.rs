@@ -44,7 +44,7 @@ pub struct Args {
 impl Args {
     pub(super) fn cluster(&self) -> anyhow::Result<ClientBuilder> {
         match (&self.login_file, &self.secret_file) {
-            (Some(file), _) => Ok(Client::builder().login(Login::load(file)?)),
+            (Some(file), _) => Ok(Client::builder().login(Login::load(file)?).renew_login_from(file)),
             (None, Some(file)) => {
                 let secret = Secret::load(file)?;
                 let secret = ClusterSecret::new(secret.to_bytes()).closed(secret.gate().is_closed());

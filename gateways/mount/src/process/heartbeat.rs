@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use eggs_client::internal::Internal;
 use eggs_client::{Client, MountReport, MountRoot, MountWarnings, Program};
 use eggs_proto::limits::MOUNT_HEARTBEAT;
 use eggs_proto::names::mount_text;
@@ -53,6 +54,7 @@ pub(crate) async fn heartbeat(mount: Arc<Mount>, first: MountReport, unmounted: 
     tokio::select! {
         () = at_intervals(&mount, &first) => {}
         () = record_warnings(&mount) => {}
+        () = record_login(&mount) => {}
         () = watch_root(&mount) => {}
         () = unmounted.cancelled() => {}
     }
@@ -81,6 +83,22 @@ async fn record_warnings(mount: &Mount) {
         let warnings = changes.borrow_and_update().clone();
         if let Err(error) = record.warn(&warnings) {
             tracing::debug!(%error, "cannot write the warnings of the mount");
+        }
+    }
+    std::future::pending::<()>().await;
+}
+
+/// Keeps the state of the login in the mount's record. Never returns. The reports to the registry test the login of an idle mount.
+async fn record_login(mount: &Mount) {
+    if let Some((record, mut changes)) =
+        mount.record.get().zip(Internal(&mount.cluster.client).login_rejection())
+    {
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            let rejection = changes.borrow_and_update().clone();
+            if let Err(error) = record.note_login(mount.cluster.client.cluster_id(), rejection.as_deref()) {
+                tracing::debug!(%error, "cannot record the state of the login");
+            }
         }
     }
     std::future::pending::<()>().await;

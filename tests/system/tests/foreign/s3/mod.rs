@@ -11,8 +11,10 @@ mod compat;
 mod crowd;
 mod doors;
 mod guard;
+mod little_memory;
 mod model;
 mod programs;
+mod renewal;
 mod root_key;
 mod sdk;
 mod suites;
@@ -91,6 +93,10 @@ impl Cluster {
 
     /// Starts `eggs-s3` with the login of a gateway, and waits until it is ready.
     fn gateway(&self, address: SocketAddr, options: &[&str]) -> Process {
+        Cluster::start_gateway(&mut self.gateway_command(address, options))
+    }
+
+    fn gateway_command(&self, address: SocketAddr, options: &[&str]) -> Command {
         let login = self.path("gateway.login");
         if !login.exists() {
             write_private(&login, &self.ctl.run(["user", "add", "gateway", "--gateway"]).code(0).text());
@@ -98,7 +104,11 @@ impl Cluster {
         let mut command = program("eggs-s3");
         command.current_dir(self.folder.path()).arg("--login-file").arg(login).args(options);
         command.args([&format!("--listen={address}"), "--metrics-listen=127.0.0.1:0"]);
-        let gateway = Process::spawn("eggs-s3", &mut command);
+        command
+    }
+
+    fn start_gateway(command: &mut Command) -> Process {
+        let gateway = Process::spawn("eggs-s3", command);
         gateway.wait_for("ready", TOO_LONG, |line| line.contains("ready address=").then_some(()));
         gateway
     }

@@ -43,3 +43,43 @@ fn a_mount_follows_the_role_of_its_login_and_is_seen_in_top() {
     mount.stop();
     up.stop();
 }
+
+#[test]
+fn an_expired_login_is_shown_and_a_renewed_one_is_read() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let login = folder.path().join("login");
+    write_private(&login, &ctl.add_user("ann", "writer"));
+    let ann = ctl.with_login(&login);
+    let mount = MountedDirectory::start_by(&ann, &folder.path().join("m"), "/", &[]);
+    let mountpoint = mount.path().to_str().unwrap();
+    let mut names = 0..;
+    let mut write = || fs::write(mount.path().join(names.next().unwrap().to_string()), bytes(100_000, 1));
+    let rejection = || {
+        let mounts = ctl.ok("mounts --here --json").json();
+        let mount = mounts.as_array().unwrap().iter().find(|mount| mount["path"] == mountpoint).unwrap();
+        mount["login_rejected"].as_str().map(str::to_owned)
+    };
+    write().unwrap();
+    assert_eq!(rejection(), None);
+
+    ctl.ok("user set ann --expires 1ms");
+    let problem = until("`mounts` shows the login", TOO_LONG, || write().err().and_then(|_| rejection()));
+    assert!(problem.contains("ann") && problem.contains(login.to_str().unwrap()), "{problem}");
+    // The user's own commands are rejected, too, but the mounts of this host are still listed.
+    let listed = ann.run(["mounts"]).text();
+    assert!(listed.contains("login rejected") && listed.contains("eggsctl user renew"), "{listed}");
+    assert!(ann.run(["doctor"]).code(1).stderr.contains("expired"));
+    let problems = ctl.run(["doctor", "--json"]).code(1).json()["problems"].clone();
+    let found = problems.as_array().unwrap().iter().find(|found| found["kind"] == "login_rejected").unwrap();
+    assert!(found["what"].as_str().unwrap().contains(mountpoint), "{found}");
+
+    write_private(&login, &ctl.add_user("bob", "writer"));
+    assert!(write().is_err(), "a mount never changes its user");
+    write_private(&login, &ctl.run(["user", "renew", "ann", "--expires", "1d"]).code(0).text());
+    until("the mount writes again", TOO_LONG, || write().ok());
+    until("`mounts` shows no problem", TOO_LONG, || rejection().is_none().then_some(()));
+    mount.stop();
+    up.stop();
+}

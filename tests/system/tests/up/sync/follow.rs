@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use eggs_client::{Client, Login};
 use eggs_tests::{
-    Ctl, Process, TOO_LONG, Up, bytes, default_disks, flip_block, scratch, stored_blocks, until,
+    Ctl, Process, TOO_LONG, Up, bytes, default_disks, flip_block, runtime, scratch, stored_blocks, until,
     until_hard_links_are_allowed, write_private,
 };
 use rustix::process::Signal;
@@ -227,6 +228,26 @@ fn the_copy_survives_the_loss_of_its_source_and_takes_its_place() {
     restored.follow_once(&back, "--yes");
     assert_eq!(restored.tree(""), second.tree(""));
     assert_eq!(restored.tree(&format!("--at {}", restored.snapshots("before-follow-")[0])), older);
+}
+
+#[test]
+fn a_follower_continues_with_a_renewed_login() {
+    let folder = scratch();
+    let [first, second] = ["first", "second"].map(|name| Site::start(folder.path(), name));
+    let login = first.login("site", "reader");
+    first.change(&["mkdir /data", "touch /data/early"]);
+    let mut follower = second.follow(&login, "--every 1s");
+    round_after(&follower, 0);
+
+    // A follower ends if it finds no valid login, so it is paused until the file has the new one.
+    follower.hold();
+    let runtime = runtime();
+    let old = runtime.block_on(Client::builder().login(Login::load(&login).unwrap()).connect()).unwrap();
+    write_private(&login, &first.ctl.run(["user", "renew", "site"]).code(0).text());
+    until("the passes of the old login have ended", TOO_LONG, || runtime.block_on(old.stat("/data")).err());
+    follower.signal(Signal::CONT);
+    round_after(&follower, first.put("/data/later", 10));
+    stop(&mut follower);
 }
 
 #[test]
