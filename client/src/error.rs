@@ -15,6 +15,7 @@ pub type Result<T, E = ClientError> = std::result::Result<T, E>;
 
 const SHUT_OUT: &str =
     "permission denied: this cluster is closed; log in with `eggsctl login`, or ask an admin for a login";
+const OTHER_CLUSTER: &str = "permission denied: the host that answers is not of the cluster of this";
 
 /// Ends every reason which says that a part of the past was purged or collected.
 pub(crate) const NOT_KEPT: &str = "not kept any more";
@@ -192,10 +193,10 @@ impl ClientError {
         matches!(self, ClientError::Refused { reason, .. } if reason == SHUT_OUT)
     }
 
-    /// A closed cluster does not know who asks. There is a login in this file, for other addresses.
+    /// A closed cluster does not know who asks. The login in this file is for another cluster.
     pub(crate) fn login_elsewhere(addresses: &[String], file: &Path) -> ClientError {
         let reason = format!(
-            "permission denied: this cluster is closed; your login is for {}; if that is this cluster, use one of those addresses or set EGGS_LOGIN_FILE={}; if not, log in with `eggsctl login`",
+            "permission denied: this cluster is closed; your login is for another cluster at {}, or from before a new secret, so {} was not sent; log in with `eggsctl login`",
             addresses.join(", "),
             file.display()
         );
@@ -227,10 +228,13 @@ impl ClientError {
 
     /// The hosts there are not those of the cluster that has given out a login or an invitation.
     pub(crate) fn other_cluster(given: &str) -> ClientError {
-        let reason = format!(
-            "permission denied: the host that answers is not of the cluster of this {given}, or the cluster has a new secret; ask for a new {given}"
-        );
+        let reason =
+            format!("{OTHER_CLUSTER} {given}, or the cluster has a new secret; ask for a new {given}");
         ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
+    }
+
+    pub(crate) fn is_other_cluster(&self) -> bool {
+        matches!(self, ClientError::Refused { reason, .. } if reason.starts_with(OTHER_CLUSTER))
     }
 
     /// The same error, with `path` as its subject.

@@ -80,8 +80,8 @@ impl Login {
     }
 
     /// The login that [`ClientBuilder::connect`](crate::ClientBuilder::connect) uses at these addresses. A file that the environment names is
-    /// used for every cluster that the program connects to. The file in the home directory is used only for the cluster of its
-    /// login.
+    /// used for every cluster that the program connects to. The file in the home directory is used at first only for the addresses
+    /// of its login.
     ///
     /// # Errors
     /// Those of [`Login::find`].
@@ -89,18 +89,6 @@ impl Login {
         let named = named_file();
         let found = find(named.as_deref(), usual_file().as_deref())?;
         Ok(found.filter(|login| named.is_some() || login.is_for(addresses)))
-    }
-
-    /// Explains why these addresses have refused a client without a login, if there is one for others.
-    pub(crate) fn explain(refusal: ClientError) -> ClientError {
-        if refusal.is_shut_out() && Login::file().is_none() {
-            return ClientError::login_without_home();
-        }
-        let file = usual_file().filter(|_| refusal.is_shut_out() && named_file().is_none());
-        match file.as_deref().map(|file| (Login::load(file), file)) {
-            Some((Ok(login), file)) => ClientError::login_elsewhere(&login.addresses, file),
-            _ => refusal,
-        }
     }
 
     fn is_for(&self, addresses: &[String]) -> bool {
@@ -334,7 +322,7 @@ mod tests {
         let refusal = ClientError::login_elsewhere(&login().addresses, Path::new("/home/ann/login"));
         assert_eq!(refusal.refusal(), Some(crate::Refusal::PermissionDenied));
         let words = refusal.to_string();
-        for part in ["closed", "10.0.0.1:5000, eggs2:5000", "EGGS_LOGIN_FILE=/home/ann/login"] {
+        for part in ["closed", "10.0.0.1:5000, eggs2:5000", "/home/ann/login", "eggsctl login"] {
             assert!(words.contains(part), "{words}");
         }
     }
