@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use crate::limits::{
     CHECK_MAX, CHECKS_PER_DISK_MAX, LONG_READS_PER_DISK_MAX, READS_PER_DISK_MAX, REFUSED_PAUSE,
-    SHORTAGE_PAUSE, UNDERWAY_MAX, WRITES_PER_DISK_MAX,
+    SHORTAGE_PAUSE, UNDERWAY_MAX, WRITES_PER_DISK_MAX, for_memory,
 };
 use crate::store::{
     CheckError, Contents, OpenError, OpenProblem, Options, Store, StoreError, Totals, check_owner, format,
@@ -155,10 +155,10 @@ impl Disk {
                 totals: Totals::default(),
                 read_only: false,
             }),
-            writes: Arc::new(Semaphore::new(WRITES_PER_DISK_MAX)),
-            reads: Arc::new(Semaphore::new(READS_PER_DISK_MAX)),
+            writes: Arc::new(Semaphore::new(for_memory(WRITES_PER_DISK_MAX))),
+            reads: Arc::new(Semaphore::new(for_memory(READS_PER_DISK_MAX))),
             checks: Arc::new(Semaphore::new(CHECKS_PER_DISK_MAX)),
-            long_reads: Arc::new(Semaphore::new(LONG_READS_PER_DISK_MAX)),
+            long_reads: Arc::new(Semaphore::new(for_memory(LONG_READS_PER_DISK_MAX))),
             io_errors: AtomicU64::new(0),
             config,
         }

@@ -10,6 +10,7 @@
 mod archive;
 mod backups;
 mod binaries;
+mod cgroup;
 mod command;
 mod daemons;
 mod h2;
@@ -36,6 +37,7 @@ mod vandal;
 pub use archive::{unpack, unpack_cluster};
 pub use backups::{backup_files, default_disks, flip_file, has_backup};
 pub use binaries::{binary, checkout, old_programs};
+pub use cgroup::MemoryCgroup;
 pub use command::{Ctl, DISK_BYTES, Outcome, Purpose, TOO_LONG, measured_program, program, run, until};
 pub use daemons::Daemons;
 pub use eggs_testkit::{Home, reserve_port, reserve_ports};
