@@ -67,7 +67,7 @@ fn a_holder_sees_replaced_directories_and_keeps_the_others() {
     passes::<2>("directories");
 }
 
-/// The mount hides `FUSE_HAS_EXPIRE_ONLY` from itself. The soak runs the tests above on a kernel that really lacks it.
+/// The mount hides `FUSE_HAS_EXPIRE_ONLY` from itself, because even Debian 12's kernel has it by now.
 #[test]
 fn holders_see_changes_without_the_expiry_of_names() {
     let folder = scratch();
