@@ -3,6 +3,7 @@
 //! `plan` lists the work, and `journal` keeps the results. A soak that was stopped continues with the checks that have not passed.
 
 mod journal;
+mod kernel;
 mod plan;
 
 use std::process::Command;
@@ -17,6 +18,7 @@ use crate::fuzz::Fuzz;
 use crate::programs::binary;
 use crate::steps::{git, run};
 use crate::test::listing::{self, TestId};
+use crate::test::report::TestResult;
 use crate::test::{LongTests, Profile, Suite, needs};
 use crate::{old, semver};
 
@@ -30,6 +32,9 @@ pub struct Soak {
     /// Run only this stage; repeatable
     #[arg(long, value_name = "STAGE", conflicts_with = "skip")]
     only: Vec<SoakStage>,
+    /// Run these tests in the stage `kernel` instead of the usual ones: a filterset of nextest
+    #[arg(long, value_name = "FILTER")]
+    kernel_tests: Option<String>,
     /// Continue the last soak although the commit has changed, for example by a fix
     #[arg(long)]
     resume: bool,
@@ -44,7 +49,8 @@ impl Soak {
         let long = LongTests::read()?;
         let suite =
             Suite::prepare_only(self.profile, &[needs::OF_SUITE, needs::OF_SOAK], plan::targets(&long))?;
-        let jobs = plan::jobs(&suite, &long)?;
+        let on_kernel = self.kernel_tests.clone().unwrap_or_else(|| kernel::filter(&suite, &long));
+        let jobs = plan::jobs(&suite, &long, &on_kernel)?;
         let chosen = Vec::from_iter(jobs.iter().filter(|job| self.includes(job.stage)));
 
         let mut failed_jobs = 0;
@@ -124,13 +130,18 @@ fn run_tests(
     }
     let remaining = tests.iter().filter(|test| !journal.state(&job.check(test)).has_passed());
     let filter = listing::exactly(remaining);
+    let record =
+        |result: &TestResult| journal.record(job.check(&result.test), result.has_passed, result.seconds);
+    if job.stage == SoakStage::Kernel {
+        return kernel::run(suite, &filter, record);
+    }
     // The profile `long` does not end a test after twenty minutes.
     let is_very_long = matches!(job.stage, SoakStage::Sizes | SoakStage::Ignored);
     let profile = if is_very_long { "long" } else { "default" };
     suite.run_with(
         &filter,
         |nextest| nextest.args(["--profile", profile]).envs(variables.iter().copied()),
-        |result| journal.record(job.check(&result.test), result.has_passed, result.seconds),
+        record,
     )
 }
 

@@ -7,7 +7,7 @@ pub mod listing;
 mod long;
 pub mod needs;
 pub mod quick;
-mod report;
+pub mod report;
 mod slice;
 mod suite;
 

@@ -71,6 +71,8 @@ pub enum SoakStage {
     Sizes,
     /// The tests that are too long for a slice of CI
     Ignored,
+    /// The drive tests and the mount's regular tests, on Debian 12's kernel in QEMU
+    Kernel,
     /// More seeds of the simulation
     Seeds,
     /// The fuzz targets
@@ -129,8 +131,8 @@ pub fn targets(long: &LongTests) -> Vec<String> {
     names.into_iter().map(|name| format!("--test={name}")).collect()
 }
 
-/// Returns all jobs, in the order in which they run.
-pub fn jobs(suite: &Suite, long: &LongTests) -> Result<Vec<Job>> {
+/// Returns all jobs, in the order in which they run. `on_kernel` is the filter for the tests that run on Debian's kernel.
+pub fn jobs(suite: &Suite, long: &LongTests, on_kernel: &str) -> Result<Vec<Job>> {
     let tests = |stage, filter: &str, variables| {
         let tests = Vec::from_iter(suite.list(filter)?.into_iter().map(|test| test.id));
         ensure!(!tests.is_empty(), "no test matches {filter}");
@@ -144,6 +146,7 @@ pub fn jobs(suite: &Suite, long: &LongTests) -> Result<Vec<Job>> {
     // The ignored tests of other packages are the child processes of tests.
     let ignored = format!("{} & package(eggs-system-tests)", suite.ignored());
     jobs.push(tests(SoakStage::Ignored, &ignored, SIZE_OF_IGNORED)?);
+    jobs.push(tests(SoakStage::Kernel, on_kernel, &[])?);
     jobs.extend(
         SEEDS.map(|(workload, seeds)| Job { stage: SoakStage::Seeds, work: Work::Seeds { workload, seeds } }),
     );

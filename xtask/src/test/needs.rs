@@ -19,6 +19,9 @@ pub struct Need {
     tests: &'static [&'static str],
 }
 
+/// The tests that need Linux 6.16.
+pub const OF_NEW_KERNEL: &str = "^root::mount::following::a_mapping_is_stored_when";
+
 pub const OF_SUITE: &[Need] = &[
     Need {
         what: "root with the right to mount",
@@ -94,7 +97,13 @@ pub const OF_SUITE: &[Need] = &[
     Need {
         what: "Linux 6.16",
         probe: "{ echo 6.16; uname -r; } | sort --version-sort --check",
-        tests: &["^root::mount::following::a_mapping_is_stored_when"],
+        tests: &[OF_NEW_KERNEL],
+    },
+    Need {
+        what: "the right to create cgroups with the memory controller",
+        probe: "cd /sys/fs/cgroup; test -w memory/cgroup.procs || \
+                { test -w cgroup.procs; grep -qw memory cgroup.subtree_control; }",
+        tests: &["::little_memory::", "^root::limits::.*small_cgroup"],
     },
     Need {
         what: "extended attributes in the temporary directory",

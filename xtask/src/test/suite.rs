@@ -3,7 +3,7 @@
 //! In a package of the quick tier, `#[ignore]` leaves a test to the full suite. In other packages, it leaves the test to the soak.
 
 use std::io::{BufRead as _, BufReader};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -132,7 +132,7 @@ impl Suite {
         adjust: impl Fn(&mut Command) -> &mut Command,
         mut record: impl FnMut(&TestResult) -> Result<()>,
     ) -> Result<()> {
-        let filter = format!("({})", needs::without(filter, &self.missing));
+        let filter = self.runnable(filter);
         let tests = self.list(&filter)?;
         if tests.is_empty() {
             ensure!(!self.missing.is_empty(), "there is no such test");
@@ -149,13 +149,43 @@ impl Suite {
                 false => (self.nextest("run"), '-'),
             };
             let part = format!("{filter} {operator} binary_id(/^({})$/)", searches.join("|"));
-            nextest.args(["--run-ignored=all", "--filterset", &part]).envs([DISK_BYTES]);
-            nextest.args(["--message-format=libtest-json-plus", "--message-format-version=0.1"]);
-            nextest.env("NEXTEST_EXPERIMENTAL_LIBTEST_JSON", "1");
+            select(&mut nextest, &part);
             adjust(&mut nextest);
             outcome = outcome.and(run_and_report(nextest, &tests, &mut record));
         }
         outcome
+    }
+
+    /// Returns a command that runs the tests of `filter` without cargo, as another machine with the same files can. The description of
+    /// the build goes into `folder`.
+    pub fn nextest_without_cargo(&self, folder: &Path, filter: &str) -> Result<Command> {
+        let mut binaries = self.nextest("list");
+        binaries.args(["--list-type=binaries-only", "--message-format=json"]);
+        let packages = cargo(&["metadata", "--locked", "--no-deps", "--format-version=1"]);
+        let mut nextest = Command::new("cargo-nextest");
+        nextest.args(["nextest", "run"]);
+        for (option, mut describe) in [("binaries-metadata", binaries), ("cargo-metadata", packages)] {
+            let file = folder.join(option);
+            std::fs::write(&file, output(&mut describe)?)?;
+            nextest.arg(format!("--{option}")).arg(file);
+        }
+        select(&mut nextest, filter);
+        Ok(nextest)
+    }
+
+    /// Runs a program that prints nextest's events for the tests of `filter`. `record` receives each result.
+    pub fn run_and_record(
+        &self,
+        program: Command,
+        filter: &str,
+        mut record: impl FnMut(&TestResult) -> Result<()>,
+    ) -> Result<()> {
+        run_and_report(program, &self.list(filter)?, &mut record)
+    }
+
+    /// Returns the filter for those tests of `filter` that this machine can run.
+    pub fn runnable(&self, filter: &str) -> String {
+        format!("({})", needs::without(filter, &self.missing))
     }
 
     /// Prints which tests were left out. With `EGGS_CI=1`, that is an error.
@@ -183,6 +213,13 @@ impl Suite {
             .args(SEARCHES.iter().flat_map(|&(package, program)| ["--package", package, "--test", program]));
         command
     }
+}
+
+/// Makes nextest run the tests of `filter`, and print an event for each result.
+fn select(nextest: &mut Command, filter: &str) {
+    nextest.args(["--run-ignored=all", "--filterset", filter]).envs([DISK_BYTES]);
+    nextest.args(["--message-format=libtest-json-plus", "--message-format-version=0.1"]);
+    nextest.env("NEXTEST_EXPERIMENTAL_LIBTEST_JSON", "1");
 }
 
 /// Runs nextest, which prints its events on standard output and its usual report on standard error.
