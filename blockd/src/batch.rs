@@ -206,12 +206,27 @@ impl Service {
         let path = disk.path().display().to_string();
         let task = tokio::task::spawn_blocking(move || {
             let _places = (place, checking);
-            let answers = work(&store, items).into_iter();
-            Ok(answers
-                .map(|answer| answer.map(|answer| answer.map_err(|error| disk.fault(&error))))
-                .collect())
+            let answers = work(&store, items);
+            let is_write = matches!(kind, Work::Write);
+            if is_write && answers.iter().flatten().any(Result::is_ok) {
+                store.note_change();
+            }
+            let refusal = |error| match kind {
+                Work::Write => disk.write_fault(&error),
+                Work::Read => disk.fault(&error),
+                Work::Check => as_verdict(disk.fault(&error)),
+            };
+            Ok(answers.into_iter().map(|answer| answer.map(|answer| answer.map_err(refusal))).collect())
         });
         outcome(task, Instant::now() + TRANSFER_MAX, || format!("blocks on {path}")).await
+    }
+}
+
+/// A block that a working disk cannot read must be rebuilt like a corrupt one.
+fn as_verdict(refusal: Refusal) -> Refusal {
+    match refusal.code {
+        BlockError::Io => Refusal { code: BlockError::Corrupt, ..refusal },
+        _ => refusal,
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use eggs_blockd_core::Identity;
 use eggs_blockd_core::admission::Space;
+use eggs_blockd_core::write_health::WriteHealth;
 use eggs_daemon::device::Storage;
 use eggs_proto::{BlockError, BlockServiceId, ClusterId, ServiceError, mac, pb};
 use parking_lot::Mutex;
@@ -24,6 +25,7 @@ use crate::store::{
 
 mod takeover;
 mod vacancy;
+mod writes;
 
 pub(crate) use vacancy::Asker;
 pub use vacancy::Vacant;
@@ -102,6 +104,7 @@ struct State {
     space: Space,
     totals: Totals,
     read_only: bool,
+    writes: WriteHealth,
 }
 
 /// The cluster refuses the disk from this process.
@@ -129,6 +132,10 @@ pub struct Report {
     /// It is there, and will be served once its contents are known.
     pub opening: bool,
     pub io_errors: u64,
+    /// These three are as in [`pb::BlockServiceReport`].
+    pub io_errors_overcome: u64,
+    pub write_error: String,
+    pub counter: Option<pb::DiskCounter>,
     /// Empty if it works.
     pub problem: String,
 }
@@ -154,6 +161,7 @@ impl Disk {
                 space: Space::default(),
                 totals: Totals::default(),
                 read_only: false,
+                writes: WriteHealth::default(),
             }),
             writes: Arc::new(Semaphore::new(for_memory(WRITES_PER_DISK_MAX))),
             reads: Arc::new(Semaphore::new(for_memory(READS_PER_DISK_MAX))),
@@ -450,6 +458,7 @@ impl Disk {
                 }
             }
             Ok(()) => {
+                self.look_at_writes(store);
                 // The disk is asked before the state is locked, since others wait for that.
                 let (space, totals) = (store.space(), store.totals());
                 let read_only = store.is_read_only() || store.mounted_read_only();
@@ -519,7 +528,10 @@ impl Disk {
             space: state.space,
             totals: state.store.as_ref().map_or(state.totals, |_| fresh.unwrap_or(state.totals)),
             backup_bytes: state.store.as_ref().map_or(0, |store| store.backup_bytes()),
-            read_only: state.read_only || opening.is_some(),
+            read_only: state.read_only || opening.is_some() || state.writes.error().is_some(),
+            io_errors_overcome: state.writes.overcome(),
+            write_error: state.writes.error().unwrap_or_default().to_owned(),
+            counter: state.store.as_ref().ok().and_then(|store| store.counter()),
             opening: opening.is_some(),
             io_errors: self.io_errors.load(Ordering::Relaxed),
             problem,

@@ -12,6 +12,7 @@ pub mod args;
 mod backups;
 mod batch;
 mod bucket;
+mod counters;
 pub mod disk;
 pub mod inspect;
 pub mod limits;

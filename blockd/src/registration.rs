@@ -50,20 +50,39 @@ impl Service {
         Box::pin(async move {
             let told = Mutex::new(BTreeSet::new());
             let asked = Mutex::new(None);
+            let counters = Mutex::new(Vec::new());
             let report = || async {
                 self.settle(registry, &address, &asked).await;
+                self.raise_counters().await;
+                *counters.lock() = self.counters();
                 let registration =
                     pb::RegisterBlockServices { host: host.clone(), ..self.registration(&address) };
                 *told.lock() = registration.block_services.iter().map(|disk| disk.id).collect();
                 Op::RegisterBlockServices(registration)
             };
             let registered = || tracing::info!(address, "registered");
-            let answered =
-                |answer: Result<&pb::Registered, &pb::Error>| self.answered(&told.lock(), answer.err());
-            let mut heartbeat = pin!(registry.heartbeat_with_answers(report, registered, answered, stop));
+            let answered = |answer: Result<&pb::Registered, &pb::Error>| {
+                if answer.is_ok() {
+                    self.last_report().accepted.send_replace(Some(counters.lock().clone()));
+                }
+                self.answered(&told.lock(), answer.err())
+            };
+            let news = &self.last_report().wanted;
+            let mut heartbeat =
+                pin!(registry.beat(report, registered, answered, news, CancellationToken::new()));
+            let beating = async {
+                tokio::select! {
+                    ended = &mut heartbeat => ended,
+                    () = registry.until_upgraded() => heartbeat.await,
+                }
+            };
+            let stopping = async {
+                stop.cancelled().await;
+                self.report_last_changes().await;
+            };
             tokio::select! {
-                ended = &mut heartbeat => ended,
-                () = registry.until_upgraded() => heartbeat.await,
+                ended = beating => ended,
+                () = stopping => Ok(()),
             }
         })
     }
@@ -173,6 +192,10 @@ impl Service {
                 used_bytes: report.totals.used_bytes + report.backup_bytes,
                 blocks: report.totals.blocks,
                 io_errors: report.io_errors,
+                io_errors_overcome: report.io_errors_overcome,
+                write_error: report.write_error,
+                counter: report.counter,
+                space_pool: if report.device.is_some() { share.pool } else { 0 },
                 problem: shortened(report.problem),
                 read_only: report.read_only,
                 dead_bytes: report.totals.dead_bytes,

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
 
 use crate::bucket::Bucket;
+use crate::counters::LastReport;
 use crate::disk::{Disk, DiskConfig, Refusal};
 use crate::limits::{
     BATCHES_BYTES_MAX, CHECK_INTERVAL, DRAIN_MAX, MAINTENANCE_INTERVAL, MAINTENANCE_PAUSE, PIECES_QUEUED,
@@ -70,6 +71,7 @@ struct Inner {
     /// As in [`pb::BlockStatsReply`].
     users_bytes: AtomicU64,
     upkeep_bytes: AtomicU64,
+    last_report: LastReport,
     closing: CancellationToken,
     monitors: tokio::sync::Mutex<JoinSet<Option<()>>>,
     _close_on_drop: DropGuard,
@@ -138,6 +140,7 @@ impl Service {
                 batches: Arc::new(Semaphore::new(for_memory(BATCHES_BYTES_MAX))),
                 users_bytes: AtomicU64::new(0),
                 upkeep_bytes: AtomicU64::new(0),
+                last_report: LastReport::default(),
                 monitors: tokio::sync::Mutex::new(monitors),
                 _close_on_drop: closing.clone().drop_guard(),
                 closing,
@@ -157,6 +160,10 @@ impl Service {
 
     pub(crate) fn end_waiting(&self) {
         self.inner.is_waiting.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn last_report(&self) -> &LastReport {
+        &self.inner.last_report
     }
 
     pub(crate) fn meter(&self) -> &Arc<Meter> {
@@ -274,8 +281,9 @@ impl Service {
             let (disk, meter) = (Arc::clone(&disk), Arc::clone(self.meter()));
             tokio::task::spawn_blocking(move || {
                 let _place = place;
-                let result = receive(&store, admission, receiver).map_err(|error| disk.fault(&error));
+                let result = receive(&store, admission, receiver).map_err(|error| disk.write_fault(&error));
                 if result.is_ok() {
+                    store.note_change();
                     telemetry::written(
                         &meter.written_bytes,
                         store.identity().service,

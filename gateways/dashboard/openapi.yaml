@@ -1939,6 +1939,8 @@ components:
         read_only: {type: boolean}
         dead_bytes: {type: integer}
         problem: {type: string}
+        write_error: {type: [string, 'null']}
+        scrub: {type: [string, 'null']}
         repair: {type: [string, 'null']}
         repair_in_seconds: {type: [integer, 'null']}
         emptying: {type: [string, 'null']}

@@ -291,12 +291,12 @@ impl Context {
         self.settings.collect_interval.max(COLLECT_INTERVAL_MIN)
     }
 
-    /// Removes reports about blocks that are right now, and returns the others.
+    /// Removes the reports about blocks that are right now, marks those that cannot be rebuilt, and returns all that are left.
     pub async fn bad_blocks(
         &self,
-        forget: Vec<pb::BadBlock>,
+        changes: pb::ListBadBlocks,
     ) -> Result<Vec<pb::BadBlock>, RegistryCallError> {
-        match self.registry.call(Op::ListBadBlocks(pb::ListBadBlocks { forget })).await? {
+        match self.registry.call(Op::ListBadBlocks(changes)).await? {
             Answer::ListBadBlocks(reply) => Ok(reply.blocks),
             _ => Ok(Vec::new()),
         }
@@ -304,7 +304,7 @@ impl Context {
 
     /// Blocks that readers and scrub have reported. Empty if the registry does not answer.
     pub async fn reports(&self) -> Vec<pb::BadBlock> {
-        self.bad_blocks(Vec::new()).await.unwrap_or_else(|error| {
+        self.bad_blocks(pb::ListBadBlocks::default()).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "what was reported is not known");
             Vec::new()
         })

@@ -11,7 +11,8 @@ use eggs_backup_core::horizon;
 use eggs_client::ClientError;
 use eggs_daemon::registry::RegistryCallError;
 use eggs_janitor_core::garbage::{Referred, Return, last_file, returns, share};
-use eggs_janitor_core::{Disks, Presence, Share};
+use eggs_janitor_core::gate::{self, Disposal};
+use eggs_janitor_core::{Disks, Share};
 use eggs_proto::doubt::Destruction;
 use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, backups, pb};
 use futures_util::stream::{self, StreamExt};
@@ -342,14 +343,11 @@ impl Sorted {
     fn of(blocks: Vec<pb::GarbageBlock>, disks: &Disks) -> Sorted {
         let mut sorted = Sorted::default();
         for block in blocks {
-            let service = BlockServiceId(block.block_service);
-            match disks.presence(service) {
-                Presence::Gone => sorted.gone.push(erased(&block, Bytes::new())),
-                Presence::Away => {}
-                Presence::Here if disks.get(service).is_some_and(|disk| disk.read_only) => {
-                    sorted.read_only += 1;
-                }
-                Presence::Here => sorted.ask.push(block),
+            match gate::disposal(BlockServiceId(block.block_service), disks) {
+                Disposal::Erase => sorted.ask.push(block),
+                Disposal::Forget => sorted.gone.push(erased(&block, Bytes::new())),
+                Disposal::Wait => {}
+                Disposal::WaitForWrites => sorted.read_only += 1,
             }
         }
         sorted

@@ -22,6 +22,7 @@ mod budget;
 mod claims;
 mod collect;
 mod context;
+mod disk_scrub;
 mod expiry;
 mod exports;
 mod garbage;
@@ -45,6 +46,7 @@ mod snapshots;
 mod spread;
 mod tiers;
 mod totals;
+mod unknown_blocks;
 
 pub use args::Settings;
 pub use service::{Config, Service};

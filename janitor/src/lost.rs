@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_janitor_core::lost::{Limits, Watch, count_hosts, silent};
-use eggs_janitor_core::{Disks, Presence};
+use eggs_janitor_core::{Disks, Presence, gate};
 use eggs_proto::doubt::Destruction;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::text::count;
@@ -24,7 +24,7 @@ pub(crate) async fn run(context: &Context) {
             let (disks, empty) = (Disks::of(&map), context.empty());
             let gone = |id: BlockServiceId| disks.presence(id) == Presence::Gone && !empty.contains(&id);
             let given_up = disks.to_be_emptied().filter(|&id| gone(id)).collect();
-            let verdict = watch.look(&disks, &given_up, &in_force(limits, &map), now);
+            let verdict = gate::write_offs(&mut watch, &map, &given_up, &in_force(limits, &map), now);
             if !verdict.give_up.is_empty() {
                 give_up(context, &map, &verdict.give_up).await;
             }
@@ -91,11 +91,11 @@ fn can_be_believed(map: &pb::ClusterMapReply, boot: u64) -> bool {
 async fn give_up(context: &Context, map: &pb::ClusterMapReply, disks: &[BlockServiceId]) {
     for id in disks {
         let path = map.block_services.iter().find(|info| info.id == id.0).map_or("", |info| &info.path);
-        tracing::warn!(block_service = %id, path, away_for = ?context.settings.lost_after, "removing a lost disk: its blocks are rebuilt on other disks");
+        tracing::warn!(block_service = %id, path, away_for = ?context.settings.lost_after, "writing off a lost disk: its blocks are rebuilt on other disks");
     }
     metrics::counter!("eggs_janitor_disks_given_up_total").increment(disks.len() as u64);
     let block_services = disks.iter().map(|id| id.0).collect();
-    let set = pb::SetFlags { block_services, set: flags::DECOMMISSIONED, clear: 0 };
+    let set = pb::SetFlags { block_services, set: flags::DECOMMISSIONED, clear: 0, is_write_off: true };
     match context.registry.call(Op::SetFlags(set)).await {
         Ok(_) => {
             context.map.refresh();

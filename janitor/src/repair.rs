@@ -74,6 +74,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         let emptied =
             |id: &BlockServiceId| disks.get(*id).is_some_and(eggs_janitor_core::Disk::to_be_emptied);
         empty.retain(|id, _| emptied(id));
+        context.found_empty.lock().retain(emptied);
         tallies.retain(|id, _| emptied(id));
         known.retain(|id, _| emptied(id));
         for id in disks.to_be_emptied() {
@@ -165,7 +166,8 @@ struct Round {
     bad: Mutex<Arc<span::Bad>>,
     /// Spans with reported blocks, and the reports.
     reports: Mutex<BTreeMap<SpanKey, Vec<pb::BadBlock>>>,
-    forget: Mutex<Vec<pb::BadBlock>>,
+    /// What the registry should learn about reported blocks.
+    findings: Mutex<pb::ListBadBlocks>,
     claims: RecentClaims,
     yielding: yielding::Yielding,
     progress: Mutex<Progress>,
@@ -219,7 +221,7 @@ impl Round {
             found_all: AtomicBool::new(false),
             bad: Mutex::default(),
             reports: Mutex::default(),
-            forget: Mutex::default(),
+            findings: Mutex::default(),
             claims: RecentClaims::default(),
             yielding: Default::default(),
             progress: Mutex::new(Progress { tallies, ..Progress::default() }),
@@ -269,9 +271,9 @@ impl Round {
                 }
             }
         }
-        let forget = std::mem::take(&mut *self.forget.lock());
-        if !forget.is_empty()
-            && let Err(error) = self.context.bad_blocks(forget).await
+        let findings = std::mem::take(&mut *self.findings.lock());
+        if findings != pb::ListBadBlocks::default()
+            && let Err(error) = self.context.bad_blocks(findings).await
         {
             tracing::debug!(%error, "reports of blocks that are right are not forgotten yet");
         }
@@ -288,7 +290,7 @@ impl Round {
         if drained { self.share.part_of(most * services.len() as u64).min(most) } else { most }
     }
 
-    /// Drops the queue because another disk was lost, or the shares have changed. The next round finds the spans again.
+    /// Drops the queue because another disk was lost, one is used again, or the shares have changed. The next round finds the spans again.
     async fn overtaken(&self) {
         while !self.is_overtaken() {
             tokio::time::sleep(LOOK).await;
@@ -296,7 +298,11 @@ impl Round {
     }
 
     fn is_overtaken(&self) -> bool {
-        self.share != self.context.share() || self.disks.are_overtaken(&self.context.disks())
+        let now = self.context.disks();
+        let is_back = |id| now.get(id).is_some_and(|disk| !disk.to_be_emptied());
+        self.share != self.context.share()
+            || self.disks.are_overtaken(&now)
+            || self.disks.to_be_emptied().any(is_back)
     }
 
     /// Searches. Returns the disks on which nothing was found, and an error if something did not answer.
@@ -345,7 +351,7 @@ impl Round {
         }
         let mut unanswered = Unanswered::default();
         let looked = scan::reported(&self.context, &self.disks, reports, &mut unanswered).await;
-        self.forget.lock().extend(looked.forget);
+        self.findings.lock().forget.extend(looked.forget);
         let bad = Arc::new(looked.bad);
         *self.bad.lock() = Arc::clone(&bad);
         for (key, (span, reports)) in looked.spans {
@@ -473,8 +479,9 @@ impl Round {
                     });
                 }
                 self.progress.lock().done += u64::from(!fixed.replaced.is_empty());
-                if let Some(reports) = self.reports.lock().remove(&key).filter(|_| !fixed.lost) {
-                    self.forget.lock().extend(reports);
+                if let Some(reports) = self.reports.lock().remove(&key) {
+                    let mut findings = self.findings.lock();
+                    if fixed.lost { &mut findings.lost } else { &mut findings.forget }.extend(reports);
                 }
                 if !fixed.replaced.is_empty() {
                     self.context.headway.lock().succeeded();

@@ -19,8 +19,8 @@ use crate::context::{Context, PAGE};
 use crate::repair::scan::{FILES_IN_FLIGHT, expected};
 
 /// Blocks and bytes in one request, so that a host answers it in time.
-const BATCH_BLOCKS: usize = 64;
-const BATCH_BYTES: u64 = 64 << 20;
+pub(crate) const BATCH_BLOCKS: usize = 64;
+pub(crate) const BATCH_BYTES: u64 = 64 << 20;
 /// The shortest and the longest pause between rounds. The longest is multiplied by the number of janitors that list each shard.
 const ROUND_MIN: Duration = Duration::from_secs(1);
 const ROUND_MAX: Duration = Duration::from_secs(3600);
@@ -239,12 +239,17 @@ impl Batch {
     }
 }
 
-async fn report(context: &Context, blocks: Vec<pb::BadBlock>) {
-    for block in &blocks {
+/// Logs and counts bad blocks that a scrub has found.
+pub(crate) fn note_bad(blocks: &[pb::BadBlock]) {
+    for block in blocks {
         let (id, service) = (eggs_proto::BlockId(block.block), BlockServiceId(block.block_service));
         tracing::warn!(block = %id, block_service = %service, file = %InodeId(block.file), "scrub found a bad block");
     }
     metrics::counter!("eggs_janitor_bad_blocks_total").increment(blocks.len() as u64);
+}
+
+async fn report(context: &Context, blocks: Vec<pb::BadBlock>) {
+    note_bad(&blocks);
     match context.registry.call(Op::ReportBlocks(pb::ReportBlocks { blocks })).await {
         Ok(_) => context.damage.notify_one(),
         // Its files got no time for this check, so the next round finds it again.

@@ -13,8 +13,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::args::Settings;
 use crate::context::Context;
 use crate::{
-    areas, backups, collect, expiry, exports, garbage, handovers, limits, lost, lost_directories, rebalance,
-    recovered, repair, restripe, risk, scrub, snapshots, spread, tiers, totals,
+    areas, backups, collect, disk_scrub, expiry, exports, garbage, handovers, limits, lost, lost_directories,
+    rebalance, recovered, repair, restripe, risk, scrub, snapshots, spread, tiers, totals,
 };
 
 /// The pause between attempts to reach the cluster, which may be starting.
@@ -118,6 +118,7 @@ impl Service {
                 Box::pin(lost::run(&context)),
                 Box::pin(risk::run(&context)),
                 Box::pin(scrub::run(&context)),
+                Box::pin(disk_scrub::run(&context)),
                 Box::pin(garbage::run(&context)),
                 Box::pin(garbage::follow_others(&context)),
                 Box::pin(rebalance::run(&context)),

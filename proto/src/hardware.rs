@@ -2,10 +2,12 @@
 //!
 //! A *disk* is a directory with blocks, and a *drive* is the disks that are lost together. A span is *fitted* if no policy has set its
 //! layout: `fit` chooses it. `lanes` counts the room, and `refit` says when a stored span should be coded again.
+//! `target` says how the stored target follows the drives that admins add and take away (ADR 0090).
 
 mod fit;
 mod lanes;
 mod refit;
+mod target;
 
 use std::collections::BTreeMap;
 
@@ -24,7 +26,7 @@ const DOMAINS_MIN: usize = 3;
 const FLASH: u32 = CLASS_FLASH as u32;
 const HDD: u32 = CLASS_HDD as u32;
 
-/// The losses that a cluster with this many drives survives unless people choose a number.
+/// The losses that a new cluster with this many drives survives.
 pub fn default_losses(drives: u32) -> u32 {
     match drives {
         0 | 1 => 0,
@@ -41,7 +43,7 @@ impl pb::BlockServiceInfo {
 }
 
 /// The disks among which a span is placed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pool {
     Class(u32),
     /// Flash and hard disks together.
@@ -63,12 +65,13 @@ impl Pool {
     }
 }
 
-/// The disks of a cluster, without buckets and without those that are being drained or were removed.
+/// The disks of a cluster, without buckets and without those that an admin has drained or removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hardware {
     /// In the order of their domains and drives.
     disks: Vec<Disk>,
     losses: Option<u32>,
+    targets: Vec<pb::PoolTarget>,
     /// Large spans share flash and hard disks, because much room would stay unused otherwise.
     mixes_classes: bool,
 }
@@ -81,8 +84,10 @@ struct Disk {
     drive: u64,
     /// It takes blocks while it has room.
     is_alive: bool,
+    is_written_off: bool,
     is_slow: bool,
     capacity_bytes: u64,
+    used_bytes: u64,
     available_bytes: u64,
 }
 
@@ -105,6 +110,11 @@ impl Protection {
         if self.survives_domain { self.parity as usize } else { usize::MAX }
     }
 
+    /// Whether this survives fewer drives than `other`, or no failure domain where `other` survives one.
+    pub fn is_weaker_than(self, other: Protection) -> bool {
+        self.parity < other.parity || other.survives_domain && !self.survives_domain
+    }
+
     /// Whether spans of this shape survive as much.
     pub fn is_met_by(self, shape: &pb::Shape) -> bool {
         shape.spare_drives() >= self.parity && (shape.spare_domains() > 0 || !self.survives_domain)
@@ -113,13 +123,15 @@ impl Protection {
 
 impl Hardware {
     pub fn of(map: &pb::ClusterMapReply) -> Hardware {
-        Hardware::new(&map.block_services, map.layouts.as_ref().and_then(|layouts| layouts.losses))
+        let Some(layouts) = &map.layouts else { return Hardware::new(&map.block_services, None) };
+        Hardware::new(&map.block_services, layouts.losses).with_targets(layouts.targets.clone())
     }
 
-    /// `losses`: the number that people have chosen.
+    /// `losses`: the number that people have chosen. Without one, the pools take the defaults for their drives.
     pub fn new(disks: &[pb::BlockServiceInfo], losses: Option<u32>) -> Hardware {
         let mut domains = BTreeMap::new();
-        let staying = disks.iter().filter(|info| info.flags & (flags::BUCKET | flags::DECOMMISSIONED) == 0);
+        let staying =
+            disks.iter().filter(|info| !flags::is_bucket(info.flags) && flags::is_intended(info.flags));
         let mut disks = Vec::from_iter(staying.map(|info| {
             let next = domains.len();
             Disk {
@@ -128,14 +140,22 @@ impl Hardware {
                 domain: *domains.entry(&info.failure_domain).or_insert(next),
                 drive: info.drive(),
                 is_alive: flags::writable(info.flags) && !info.read_only,
+                is_written_off: flags::is_written_off(info.flags),
                 is_slow: info.is_slow,
                 capacity_bytes: info.capacity_bytes,
+                used_bytes: info.used_bytes,
                 available_bytes: info.available_bytes,
             }
         }));
         disks.sort_unstable_by_key(|disk| (disk.domain, disk.drive, disk.id));
         let losses = losses.map(|losses| losses.min(LOSSES_MAX));
-        let hardware = Hardware { disks, losses, mixes_classes: false };
+        Hardware { disks, losses, targets: Vec::new(), mixes_classes: false }.with_targets(Vec::new())
+    }
+
+    /// Sets the targets that the registry has stored.
+    #[must_use]
+    pub fn with_targets(self, targets: Vec<pb::PoolTarget>) -> Hardware {
+        let hardware = Hardware { targets, ..self };
         Hardware { mixes_classes: hardware.gains_by_mixing(), ..hardware }
     }
 
@@ -151,7 +171,12 @@ impl Hardware {
         self.places(pool, usize::MAX, &|_| true) as u32
     }
 
-    /// What fitted spans survive while no drive is away.
+    /// The drives that take blocks while they have room.
+    pub fn drives_alive(&self, pool: Pool) -> u32 {
+        self.places(pool, usize::MAX, &|disk| disk.is_alive) as u32
+    }
+
+    /// What fitted spans survive while no drive is away or written off.
     pub fn goal(&self, pool: Pool) -> Protection {
         self.protection_on(pool, 0, &|_| true)
     }
@@ -161,11 +186,20 @@ impl Hardware {
         self.protection_on(pool, parity_min, &|disk| disk.is_alive)
     }
 
+    /// Whether the drives that are alive are too few for this protection. Parity also covers a failure domain that has only one drive.
+    pub fn falls_short_of(&self, pool: Pool, wanted: Protection) -> bool {
+        let now = self.protection(pool, 0);
+        let has_shared_domain =
+            self.places(pool, 1, &|disk| disk.is_alive) < self.drives_alive(pool) as usize;
+        Protection { survives_domain: now.survives_domain || !has_shared_domain, ..now }
+            .is_weaker_than(wanted)
+    }
+
     fn protection_on(&self, pool: Pool, parity_min: u32, counts: &dyn Fn(&Disk) -> bool) -> Protection {
-        let wanted = self.losses.unwrap_or_else(|| default_losses(self.drives(pool)));
         let possible = self.places(pool, usize::MAX, counts).saturating_sub(1) as u32;
-        let parity = wanted.min(possible).max(parity_min);
-        Protection { parity, survives_domain: parity > 0 && self.places(pool, 1, counts) >= DOMAINS_MIN }
+        let parity = self.wanted_losses(pool).min(possible).max(parity_min);
+        let has_domains = self.places(pool, 1, counts) >= DOMAINS_MIN && !self.target(pool).ignores_domains;
+        Protection { parity, survives_domain: parity > 0 && has_domains }
     }
 
     /// For how many blocks of a span there is a drive with such a disk, if no domain gets more than `per_domain`.

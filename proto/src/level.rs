@@ -7,12 +7,14 @@
 //!    on, and takes no store below it.
 //! 3. Each shard raises its group by an entry of the group's own log.
 
-use crate::limits::{FORMAT_VERSION, LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use crate::limits::{
+    FORMAT_VERSION, LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TARGETS,
+};
 use crate::pb::{ClusterMapReply, StoreKind};
 
 /// Each level that a cluster can switch to, lowest first, with the version of data directories that programs below it refuse.
-pub const FORMATS: [(u32, u32); 4] =
-    [(LEVEL_PAST, 3), (LEVEL_PLACEHOLDERS, 4), (LEVEL_NEEDS, 5), (LEVEL_DRIVES, 6)];
+pub const FORMATS: [(u32, u32); 5] =
+    [(LEVEL_PAST, 3), (LEVEL_PLACEHOLDERS, 4), (LEVEL_NEEDS, 5), (LEVEL_DRIVES, 6), (LEVEL_TARGETS, 7)];
 const _: () = assert!(matches!(FORMATS, [.., (LEVEL, FORMAT_VERSION)]), "a new level needs a row of its own");
 
 /// What has replicas.

@@ -19,6 +19,7 @@ pub mod clock;
 pub mod codec;
 mod counted_paths;
 pub mod credit;
+mod disk_scrub;
 #[doc(hidden)]
 pub mod doubt;
 pub mod errors;

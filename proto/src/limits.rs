@@ -7,11 +7,11 @@ pub const PROTOCOL_VERSION: u32 = 3;
 /// The newest version of data directories that this build reads; a newer one is refused untouched. Directories begin with version
 /// 2, and get the version of a level once the cluster can switch to it ([`crate::level::FORMATS`]).
 /// Disks and snapshot files have versions of their own.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
 /// What the replicas of a store can apply, as it tells the registry; stores of 0.1.0 tell nothing, which is 0. Replicas
 /// that apply a command differently are no copies any more: a command is sent only when the cluster has switched to its level
-/// ([`crate::level`]). 0.5.0 was released with level 5, so the next such change must open level 6.
-pub const LEVEL: u32 = LEVEL_DRIVES;
+/// ([`crate::level`]). No release has level 6 yet, so further changes can join it.
+pub const LEVEL: u32 = LEVEL_TARGETS;
 /// Blocks of files in writing are replaced.
 pub const LEVEL_MOVES_IN_WRITING: u32 = 1;
 /// Names, attributes and directories remember what they were, publication has conditions, the past is collected, and shards change
@@ -35,6 +35,8 @@ pub const LEVEL_AREAS: u32 = LEVEL_PLACEHOLDERS;
 pub const LEVEL_NEEDS: u32 = 4;
 /// Layouts follow the drives. 0.4.0 does not know this level.
 pub const LEVEL_DRIVES: u32 = 5;
+/// The registry stores the redundancy target and known damage. 0.5.0 does not know this level.
+pub const LEVEL_TARGETS: u32 = 6;
 /// From level 4 on, a directory with this many files, living or dead, has an index of its names by time. Smaller ones are cheap to list.
 pub const INDEXED_ENTRIES_MIN: u64 = 2048;
 /// The most names that one listing can ask for. Each costs a seek in both maps.

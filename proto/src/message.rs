@@ -72,7 +72,7 @@ messages! {
     DiskDomains SpanCountRow
     LoanRow MarkRow PiecesRow
     CrossdirMetaRow CrossdirSessionRow CrossdirTransactionRow
-    BlockServiceRow ClockNote Export GroupRow Handover InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
+    BlockServiceRow ClockNote DamageRow Export GroupRow Handover InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
     AccessKey Area AuditEntry BackupSettings ClusterEvent Sample ShareLink UserGroup
 
     // What people paste.

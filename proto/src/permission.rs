@@ -92,6 +92,7 @@ impl registry_request::Op {
             | Self::ListUserGroups(_)
             | Self::RaiseReplicas(_)
             | Self::SetLosses(_)
+            | Self::ScrubDisks(_)
             | Self::ListUsers(_)
             | Self::SetGrant(_)
             | Self::ListGrants(_)

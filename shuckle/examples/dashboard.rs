@@ -84,7 +84,12 @@ async fn pretend(registry: Registry, stop: &CancellationToken) -> anyhow::Result
         registry.call(mount("europa", "")).await?;
         registry.call(mount("titan", "read of /log: no answer for 120 s")).await?;
         if round == 0 {
-            let set = pb::SetFlags { block_services: vec![disk_id(2)], set: flags::NO_WRITE, clear: 0 };
+            let set = pb::SetFlags {
+                block_services: vec![disk_id(2)],
+                set: flags::NO_WRITE,
+                clear: 0,
+                ..Default::default()
+            };
             registry.call(Op::SetFlags(set)).await?;
             let kind = pb::BadBlockKind::BadBlockCorrupt.into();
             let block =

@@ -36,6 +36,7 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         Op::Close(_) => Some("the cluster".to_owned()),
         Op::DrainHost(op) if op.undo => Some(format!("host {}, not any more", op.host)),
         Op::DrainHost(op) => Some(format!("host {}", op.host)),
+        Op::SetFlags(op) if op.is_write_off => Some(format!("{}: written off", disks(&op.block_services))),
         Op::SetFlags(op) => {
             Some(format!("{}: set {:#x}, cleared {:#x}", disks(&op.block_services), op.set, op.clear))
         }
@@ -67,6 +68,7 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         },
         Op::RenewUser(op) => Some(with_settings(&op.name, None, op.expires_at)),
         Op::SetLosses(op) => Some(op.losses.map_or_else(|| "auto".to_owned(), |losses| losses.to_string())),
+        Op::ScrubDisks(op) => op.progress.is_none().then(|| disks(&op.block_services)),
         Op::RaiseReplicas(op) => Some(format!("{} replicas", op.replicas)),
         Op::ChangeBackups(op) => op.change.as_ref().map(backups),
         // A shard has logged what it reports for a user.

@@ -66,6 +66,8 @@ pub struct Tenant {
 pub struct Share {
     /// Like [`Storage::device`], but also equal for all disks that a mergerfs connects.
     pub device: u64,
+    /// A number like `device` for the pool of the free space. The registry uses it to divide that space between processes.
+    pub pool: u64,
     file_system_tenants: u64,
     pool_tenants: u64,
 }
@@ -96,6 +98,7 @@ pub fn shares(tenants: &[Tenant]) -> Vec<Share> {
     };
     let share = |Tenant { storage, .. }: &Tenant| Share {
         device: storage.number(connected_drives(storage, tenants).first()),
+        pool: storage.number(storage.pools.first()),
         file_system_tenants: count(storage, |storage| &storage.file_systems),
         pool_tenants: count(storage, |storage| &storage.pools),
     };

@@ -34,11 +34,14 @@
 //!   meets other bytes under the id of its block, the bucket has no owner until people decide.
 //! - **BL-14** A prefix of a bucket is encrypted from its beginning or never. An encrypted one has no byte of a block or a backup in plain
 //!   text, and a changed or swapped object there is corrupt. A host without its key serves nothing of it, and reports no damage.
+//! - **BL-15** A disk's counter rises with the first heartbeat after a block was written or erased. It is durable before it is reported.
+//! - **BL-16** After a write has failed, the disk is reported as read-only until a trial write has succeeded.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod admission;
 pub mod bucket_identity;
+pub mod counter;
 pub mod fence;
 pub mod holes;
 pub mod identity;
@@ -48,6 +51,7 @@ pub mod latency;
 pub mod owner;
 pub mod record;
 pub mod recovery;
+pub mod write_health;
 
 pub use admission::{Receiving, WriteAdmission};
 pub use fence::Owner;

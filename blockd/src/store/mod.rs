@@ -10,6 +10,7 @@
 //! PATH/identity               what makes the folder a disk ([`eggs_blockd_core::identity`]), mode 0600
 //! PATH/segments/NNNNNNNN.seg  the blocks; numbers are hexadecimal and never used twice
 //! PATH/journal                where they lie, to open quickly ([`eggs_blockd_core::journal`])
+//! PATH/counter                rises with changes, to reveal an older copy ([`eggs_blockd_core::counter`])
 //! PATH/backup/NAME            files of backups, if the disk is a place ([`backups`])
 //! PATH                        itself is locked (flock) while a process has the disk
 //! ```
@@ -19,6 +20,7 @@ mod backups;
 mod books;
 mod compact;
 mod direct;
+mod evidence;
 mod files;
 mod format;
 mod incoming;
@@ -212,6 +214,7 @@ pub struct Store {
     /// On btrfs, the bytes that were admitted since the last commit that this store has asked for.
     uncommitted: Mutex<u64>,
     backups: Backups,
+    counter: evidence::Counter,
     pub counters: Counters,
 }
 
@@ -310,7 +313,7 @@ impl Store {
 
     /// Whether its file system takes no writes now.
     pub fn mounted_read_only(&self) -> bool {
-        rfs::fstatvfs(&self.root).is_ok_and(|stat| stat.f_flag.contains(rfs::StatVfsMountFlags::RDONLY))
+        self.options.is_borrowed || evidence::rejects_writes(&self.root)
     }
 
     /// The space of the disk's file system, with none free while that is mounted read-only.
@@ -527,6 +530,13 @@ impl Store {
         let fd = match rfs::openat(&self.segments, &name, flags, Mode::empty()) {
             Ok(fd) => fd,
             Err(Errno::NOENT) => return Ok(None),
+            // The file system has become read-only. The segment is not kept open, because it may take writes again later.
+            Err(Errno::ROFS) => {
+                let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                let fd = rfs::openat(&self.segments, &name, flags, Mode::empty())
+                    .map_err(io_error("open a segment"))?;
+                return Ok(Some(Arc::new(Segment::new(number, self.file(fd, &name)))));
+            }
             Err(error) => return Err(io_error("open a segment")(error)),
         };
         let segment = Arc::new(Segment::new(number, self.file(fd, &name)));

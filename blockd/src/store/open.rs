@@ -22,6 +22,7 @@ use rustix::io::Errno;
 
 use super::backups::Backups;
 use super::books::{Books, JOURNAL, JournalFile, PIECE_ENTRIES};
+use super::evidence::{Counter, rejects_writes};
 use super::files::{DiskFile, Faults};
 use super::format::{
     DIRECTORY, OpenError, OpenProblem, check_owner, identity, lock as lock_folder, open_root,
@@ -104,7 +105,8 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     };
     let stat = rfs::fstat(&root).map_err(OpenProblem::io("look at the directory"))?;
     let space = rfs::fstatvfs(&root).map_err(OpenProblem::io("ask for free space"))?;
-    let read_only = options.is_borrowed || space.f_flag.contains(rfs::StatVfsMountFlags::RDONLY);
+    let read_only = options.is_borrowed || rejects_writes(&root);
+    let counter = Counter::read(&root).map_err(OpenProblem::io("read its counter"))?;
     let share = space.f_blocks.saturating_mul(space.f_frsize) / SEGMENT_SHARE;
     let share = share.clamp(SEGMENT_BYTES_MIN, u64::from(SEGMENT_BYTES_MAX)) as u32;
     let there = numbers(&segments).map_err(OpenProblem::io("list its segments"))?;
@@ -134,6 +136,7 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
         promised: AtomicU64::new(0),
         uncommitted: Mutex::default(),
         backups: Backups::default(),
+        counter,
         counters: Counters::default(),
     };
     let known = store.read_journal()?;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use crate::failure::{Failure, Outcome};
+use crate::output::complain;
 
 /// More than anybody pastes.
 const PASTED_BYTES_MAX: u64 = 64 << 10;
@@ -20,6 +21,19 @@ pub fn is_asking() -> bool {
 /// Whether the answer to a question is a clear yes.
 pub async fn yes(question: &str) -> Outcome<bool> {
     Ok(matches!(line(&format!("{question} [y/N]")).await?.trim(), "y" | "Y" | "yes"))
+}
+
+/// Shows the risks of a command, and asks at a terminal whether to go on. A script only gets the warnings, because released scripts must
+/// keep working. `is_accepted`: the command has `--yes` or `--json`.
+pub async fn accept_risks(risks: &[String], is_accepted: bool) -> Outcome {
+    for risk in risks {
+        complain(&format!("warning: {risk}"));
+    }
+    let is_watched = io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
+    if risks.is_empty() || is_accepted || !is_watched || yes("Go on?").await? {
+        return Ok(());
+    }
+    Err(Failure::refused("", "nothing was changed"))
 }
 
 /// What was pasted: a line at a terminal, which does not show it, else all of standard input.

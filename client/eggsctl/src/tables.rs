@@ -156,6 +156,9 @@ fn disk_state(disk: &BlockServiceInfo) -> String {
     if disk.read_only {
         words.push("read-only".to_owned());
     }
+    if disk.is_unverified() {
+        words.push("being checked".to_owned());
+    }
     if disk.io_errors > 0 {
         words.push(count(disk.io_errors, "I/O error", "I/O errors"));
     }

@@ -5,7 +5,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use eggs_proto::{flags, pb};
 use eggs_shuckle_core::repairs::{Emptying, emptying, lost};
 
-use crate::{Error, Result, Wait};
+use crate::{Error, Result, Wait, scrub_progress};
 
 /// The id of a disk that is given by its id, by `HOST:/FOLDER`, or by its folder.
 pub fn find(map: &pb::ClusterMapReply, typed: &str) -> Result<u64> {
@@ -55,6 +55,20 @@ pub fn check_removal(map: &pb::ClusterMapReply, ids: &[u64]) -> Result<()> {
 }
 
 impl Wait<'_> {
+    /// Waits until the janitor has checked all blocks of these disks, after [`eggs_client::Client::scrub_disks`].
+    pub async fn until_scrubbed(self, ids: &[u64]) -> Result<()> {
+        let judge = |map: &pb::ClusterMapReply| {
+            let mut waited = map.block_services.iter().filter(|info| ids.contains(&info.id));
+            match waited.find(|info| info.scrub.is_some_and(|scrub| !scrub.is_checked())) {
+                Some(info) => {
+                    Continue(format!("{}: {}", info.path, scrub_progress(info).unwrap_or_default()))
+                }
+                None => Break(()),
+            }
+        };
+        self.until(judge).await
+    }
+
     /// Waits until no file needs a block of these disks, which are being drained or were removed.
     pub async fn until_empty(self, ids: &[u64]) -> Result<()> {
         let judge = |map: &pb::ClusterMapReply| {

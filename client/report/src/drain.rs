@@ -11,17 +11,34 @@ use eggs_shuckle_core::hosts;
 use eggs_shuckle_core::repairs::{Emptying, count, emptying};
 
 use crate::disks::is_on;
-use crate::{Result, Wait};
+use crate::{FlagChange, Result, Wait};
 
 /// Begins to move every replica off a host and closes its disks to new blocks, or (`undo`) ends both. Returns the ids of the disks.
 pub async fn drain_host(client: &Client, host: &str, undo: bool) -> eggs_client::Result<Vec<u64>> {
-    client.drain_host(host, undo).await?;
-    let disks = disks_of(&client.cluster_map().await?, host);
+    let map = client.cluster_map().await?;
+    let disks = disks_of(&map, host);
     let (set, clear) = if undo { (0, flags::NO_WRITE) } else { (flags::NO_WRITE, 0) };
-    if !disks.is_empty() {
+    // The registry rejects the flags if they would stop all writes, and an unknown host. Nothing must have changed in either case.
+    let is_known = map.stores.iter().any(|store| store.host == host);
+    if is_known && !disks.is_empty() {
         client.set_flags(&disks, set, clear).await?;
     }
+    client.drain_host(host, undo).await?;
     Ok(disks)
+}
+
+/// The effect of [`drain_host`] on the disks, or with `moves_blocks` that of [`drain_disks`]. `policies` are those of `/`.
+pub fn drain_risks(
+    map: &pb::ClusterMapReply,
+    policies: &pb::Policies,
+    host: &str,
+    moves_blocks: bool,
+) -> FlagChange {
+    let (ids, set) = match moves_blocks {
+        true => (leaving_disks(map, host).iter().map(|disk| disk.id).collect(), flags::DECOMMISSIONED),
+        false => (disks_of(map, host), flags::NO_WRITE),
+    };
+    FlagChange::of(map, policies, &ids, set, 0)
 }
 
 /// Begins to move the blocks of a host's disks to others, or (`undo`) ends that. Disks that were removed stay so. Returns the ids of all.

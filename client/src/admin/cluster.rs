@@ -67,8 +67,15 @@ impl Client {
 
     /// Sets and clears flags (`eggs_proto::flags`) of block services.
     pub async fn set_flags(&self, services: &[u64], set: u32, clear: u32) -> Result<()> {
-        let flags = pb::SetFlags { block_services: services.to_vec(), set, clear };
+        let flags = pb::SetFlags { block_services: services.to_vec(), set, clear, is_write_off: false };
         self.shared.tell_registry(registry_request::Op::SetFlags(flags)).await
+    }
+
+    /// Starts a check of all blocks on these disks. The janitor repairs the bad ones. Each disk has a `scrub` in the map until that has ended.
+    /// Needs an admin or [`crate::Options::secret`].
+    pub async fn scrub_disks(&self, services: &[u64]) -> Result<()> {
+        let scrub = pb::ScrubDisks { block_services: services.to_vec(), progress: None };
+        self.shared.tell_registry(registry_request::Op::ScrubDisks(scrub)).await
     }
 
     /// Removes disks from the list. Refused unless they are decommissioned and gone, and the janitor has

@@ -57,8 +57,8 @@ impl Client {
         Ok((!map.listening).then_some(room))
     }
 
-    /// Chooses how many drives the files without a policy `span` can lose, at most 8. `None`: one of two or three drives, and two of
-    /// more. Existing files get more parity by themselves, but less only by a restripe. Needs an admin or [`crate::Options::secret`].
+    /// Chooses how many drives the files without a policy `span` can lose, at most 8. `None`: the default for the present drives, which is one of two or three, and two of
+    /// more. It is refused if the stored files would not fit. Existing files get more parity by themselves, but less only by a restripe. Needs an admin or [`crate::Options::secret`].
     pub async fn set_losses(&self, losses: Option<u32>) -> Result<()> {
         self.shared.ask_registry(pb::SetLosses { losses }).await.map(drop)
     }

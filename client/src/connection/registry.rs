@@ -211,6 +211,7 @@ fn newer_feature(op: &registry_request::Op) -> Option<&'static str> {
         Op::RenewUser(_) => "renewing a login",
         Op::RaiseReplicas(_) => "raising the number of replicas",
         Op::SetLosses(_) => "choosing the number of losses",
+        Op::ScrubDisks(_) => "scrubbing a single disk",
         Op::ChangeBackups(_) => "managing backups",
         Op::Whoami(_) => "asking who you are",
         _ => return None,

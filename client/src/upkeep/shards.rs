@@ -62,7 +62,18 @@ impl Upkeep {
         after: InodeId,
         limit: u32,
     ) -> Result<pb::ListServiceFilesReply> {
-        let list = pb::ListServiceFiles { block_service: service, after_file: after.0, limit };
+        let list =
+            pb::ListServiceFiles { block_service: service, after_file: after.0, limit, with_reserved: false };
+        self.list_service_files(shard, list).await
+    }
+
+    /// As [`Upkeep::files_of_service`], with all options of the request.
+    pub async fn list_service_files(
+        &self,
+        shard: ShardId,
+        list: pb::ListServiceFiles,
+    ) -> Result<pb::ListServiceFilesReply> {
+        let after = InodeId(list.after_file);
         let page = self.client.shared.ask_shard(shard, list).await?;
         follows(after, page.files.iter().map(|file| file.file), page.more)?;
         Ok(page)

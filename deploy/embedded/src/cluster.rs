@@ -437,6 +437,8 @@ impl Cluster {
     pub fn stop(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.take_notes().await;
+            // The first host to stop may take the registry's majority with it.
+            join_all(self.hosts.iter().flatten().map(RunningHost::report_last_changes)).await;
             self.stop.cancel();
             let others_go_on = is_grown(self.data());
             join_all(self.hosts.into_iter().flatten().map(|host| host.stop(others_go_on))).await;

@@ -218,8 +218,14 @@ impl RunningHost {
         }
     }
 
+    /// See [`eggs_blockd::Service::report_last_changes`].
+    pub async fn report_last_changes(&self) {
+        self.blockd.report_last_changes().await;
+    }
+
     /// Takes no new requests, finishes those in flight, makes everything durable.
     pub async fn stop(mut self, others_go_on: bool) {
+        self.report_last_changes().await;
         if others_go_on {
             self.stop.cancel();
             while self.tasks.join_next().await.is_some() {}

@@ -7,7 +7,7 @@ use eggs_blockd::store::Options;
 use eggs_blockd::{DiskConfig, Vacant};
 use eggs_daemon::DataDirectory;
 use eggs_daemon::directory::{DirectoryError, Problem};
-use eggs_proto::flags::{LOST, STALE};
+use eggs_proto::flags::{LOST, STALE, is_written_off};
 use eggs_proto::limits::{CLASS_FLASH, REPLICAS};
 use eggs_proto::{BlockServiceId, ClusterId, pb};
 use eggs_shuckle_core::repairs::{Emptying, emptying};
@@ -190,7 +190,10 @@ impl Layout {
             .filter(|info| !empty.contains(&info.id))
             .map(|info| info.path.as_str())
             .collect();
-        let is_needed = |id: u64| !empty.contains(&id) && map.block_services.iter().any(|info| info.id == id);
+        // A drive that the janitor has written off may return, so it is still looked for.
+        let is_awaited =
+            |info: &pb::BlockServiceInfo| !empty.contains(&info.id) || is_written_off(info.flags);
+        let is_needed = |id: u64| map.block_services.iter().any(|info| info.id == id && is_awaited(info));
         let unneeded = self.named.iter().filter(|(_, named)| !is_needed(named.id.0));
         let (numbers, places): (Vec<usize>, Vec<PathBuf>) =
             unneeded.map(|(&n, named)| (n, named.path.clone())).unzip();

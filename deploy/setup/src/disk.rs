@@ -151,6 +151,11 @@ pub struct DiskChange {
 }
 
 impl DiskChange {
+    /// The client of the cluster whose disks change.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Restarts the service of the disks even if files are unreadable meanwhile.
     #[must_use]
     pub fn at_once(self) -> DiskChange {

@@ -4,7 +4,7 @@
 //! simulation the same over a simulated network.
 //!
 //! Reading order: [`disks`] (what is known of disks), [`need`] (what a span needs), [`queue`] (in which order), [`share`] (by
-//! which janitor), [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
+//! which janitor), [`lost`] (when a disk is given up), [`gate`] (what may be given up at all), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
 //! [`spread`] with its [`passes`] and [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`descent`] (in which
 //! order), [`effort`] (how fast), [`backlog`] (how much that is), [`snapshots`] (which the janitor makes); [`garbage`] (which loans
 //! end), [`marked`] (which versions get plain spans); [`totals`] (how they reach the root); [`areas`] (how a tree is marked);
@@ -49,10 +49,12 @@
 //!   from the root in the seconds before. It deletes nothing while collection is paused, or in the copy of a follower, and
 //!   no file that a client has reported as open.
 //! - **JA-17** A fitted span is coded again only so that it survives more, or as much in a wider stripe, or because a repair finds no
-//!   drive for a block. Only then may it survive less than it was written for, and only if the cluster has fewer drives for good.
+//!   drive for a block. Only then may it survive less than it was written for, and only if an admin has taken drives away.
 //! - **JA-18** While users are busy, a janitor repairs one span at a time, for about half of the time. A span without a block to spare
 //!   never waits for that.
 //! - **JA-19** A janitor whose repairs are far slower than those of most others asks to be left without a share, until the repair ends.
+//! - **JA-20** The janitor writes a disk off only if a span can then be rebuilt. It gives no span less parity than both its own and the target.
+//!   It erases a block that no shard knows only if the block was on its disk before the shard was searched, and never in a cluster in doubt.
 //!
 //! Spans move to buckets, and trees are exported there:
 //!
@@ -114,6 +116,7 @@ pub mod effort;
 pub mod expiry;
 pub mod exports;
 pub mod garbage;
+pub mod gate;
 pub mod glance;
 pub mod lap;
 pub mod limits;

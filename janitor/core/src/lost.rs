@@ -121,6 +121,12 @@ pub fn silent(disk: &Disk) -> bool {
 }
 
 impl Watch {
+    /// Makes sure that a disk has at least this much time `left`, or all of its time if that is less.
+    pub(crate) fn leave_time(&mut self, id: BlockServiceId, left: Duration, limits: &Limits, now: Time) {
+        let passed_max = limits.after.unwrap_or_default().saturating_sub(left);
+        self.since.entry(id).and_modify(|since| *since = now.saturating_sub(passed_max).max(*since));
+    }
+
     /// Looks at the disks as they are at `now`, of a clock that is never set. `given_up`: disks that are gone and have
     /// blocks still; they count.
     pub fn look(

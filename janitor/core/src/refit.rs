@@ -7,6 +7,7 @@ use eggs_proto::hardware::{Fitted, Hardware};
 use eggs_proto::{BlockId, BlockServiceId, credit, pb, policy, totals};
 
 use crate::disks::Disks;
+use crate::gate;
 use crate::need::Need;
 use crate::spread::step;
 
@@ -31,12 +32,14 @@ pub fn better(
     let layout = better_for(&shape, span.size, parity_min, disks.hardware())?.layout;
     let is_same = (layout.data, layout.parity) == (shape.data, shape.parity);
     let can_move = is_same && step(span, disks, bad).is_some();
-    (!can_move && !Need::of(span, disks, bad).lost()).then_some(layout)
+    (!can_move && !Need::of(span, disks, bad).lost() && gate::allows_layout(span, layout, disks))
+        .then_some(layout)
 }
 
 /// The layout for a span with a block for which a repair has found no place.
 pub fn narrower(span: &pb::Span, disks: &Disks, parity_min: u32) -> Option<pb::SpanLayout> {
-    disks.hardware().narrower(&disks.shape(span)?, span.size, parity_min).map(|fitted| fitted.layout)
+    let layout = disks.hardware().narrower(&disks.shape(span)?, span.size, parity_min)?.layout;
+    gate::allows_layout(span, layout, disks).then_some(layout)
 }
 
 /// Whether the claims on a span must be read before it gets this layout.

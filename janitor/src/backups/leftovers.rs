@@ -8,20 +8,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use eggs_backup_core::{BackupError, Listing, Source as _, place};
 use eggs_proto::doubt::Destruction;
 use eggs_proto::pb::change_backups::Change;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{BlockId, BlockServiceId, ShardId, flags, mac, pb};
+use eggs_proto::{BlockId, BlockServiceId, ShardId, flags, pb};
 
 use crate::context::Context;
+use crate::unknown_blocks::{erase, next_page};
 
 /// The pause doubles while something is left. A bucket keeps the old backups for days.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
-/// Blocks that are erased between two looks for a doubt.
-const BATCH: usize = 1000;
 
 /// Sweeps each disk and bucket once. Does not end.
 pub(super) async fn run(context: &Context) {
@@ -129,42 +127,6 @@ async fn sweep_rival(
             }
         }
         erase(context, disk, &unknown).await?;
-    }
-    Ok(())
-}
-
-/// Lists the blocks in `ranges` from the page `next` on, and advances that.
-async fn next_page(
-    context: &Context,
-    service: &pb::BlockServiceInfo,
-    ranges: &[pb::BlockIdRange],
-    next: &mut Option<String>,
-) -> Result<Option<Vec<u64>>, String> {
-    let Some(page) = next.take() else { return Ok(None) };
-    let listed = context.upkeep.list_blocks(BlockServiceId(service.id), ranges, page).await;
-    let listed = listed.map_err(|error| error.to_string())?;
-    *next = Some(listed.next_page).filter(|page| !page.is_empty());
-    let blocks = listed.objects.iter().filter_map(|object| u64::from_str_radix(&object.name, 16).ok());
-    Ok(Some(
-        blocks.filter(|block| ranges.iter().any(|range| (range.start..range.end).contains(block))).collect(),
-    ))
-}
-
-async fn erase(context: &Context, service: &pb::BlockServiceInfo, blocks: &[u64]) -> Result<(), String> {
-    let id = BlockServiceId(service.id);
-    let key: mac::Key = service.key[..].try_into().map_err(|_| format!("the key of {id} is not known"))?;
-    let request = |&block: &u64| {
-        let certificate = Bytes::copy_from_slice(&mac::erase_certificate(&key, id, BlockId(block)));
-        pb::EraseBlock { block_service: id.0, block, certificate }
-    };
-    for batch in blocks.chunks(BATCH) {
-        if let Some(doubt) = Destruction::Thinning.stopped_by(&context.map.get()) {
-            return Err(doubt.to_string());
-        }
-        for proof in context.upkeep.erase_blocks(batch.iter().map(request).collect()).await {
-            proof?;
-            metrics::counter!("eggs_janitor_erased_blocks_total").increment(1);
-        }
     }
     Ok(())
 }

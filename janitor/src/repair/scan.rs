@@ -241,7 +241,7 @@ pub(crate) async fn reported(
 ) -> Reported {
     let mut result = Reported::default();
     let (mut suspects, mut expect) = (Vec::new(), Vec::new());
-    for (file, reports) in to_look_at(disks, reports, &mut result.forget) {
+    for (file, reports) in to_look_at(disks, &context.empty(), reports, &mut result.forget) {
         if unanswered.is_silent(file.shard()) {
             continue;
         }
@@ -293,17 +293,20 @@ async fn read_object(context: &Context, file: InodeId, span: &Span, object: u64)
     verdict
 }
 
-/// Reports about blocks on disks that answer, by file. If a disk is gone, all of its blocks are repaired and the
-/// reports can be forgotten. If it is away, or not known here yet, its reports wait. Reports about a forgotten disk
-/// went with it.
+/// Reports about blocks on disks that answer, by file. If a disk is gone and `empty`, all of its blocks are repaired and the
+/// reports can be forgotten. Until then they wait, because the disk may return, as do those of a disk that is away or not known here
+/// yet. Reports about a forgotten disk went with it.
 fn to_look_at(
     disks: &Disks,
+    empty: &BTreeSet<BlockServiceId>,
     reports: Vec<pb::BadBlock>,
     forget: &mut Vec<pb::BadBlock>,
 ) -> BTreeMap<InodeId, Vec<pb::BadBlock>> {
     let mut files: BTreeMap<InodeId, Vec<pb::BadBlock>> = BTreeMap::new();
     for report in reports {
-        match disks.get(BlockServiceId(report.block_service)).map(Disk::presence) {
+        let id = BlockServiceId(report.block_service);
+        match disks.get(id).map(Disk::presence) {
+            Some(Presence::Gone) if !empty.contains(&id) => {}
             Some(Presence::Gone) => forget.push(report),
             Some(Presence::Away) | None => {}
             Some(Presence::Here) => files.entry(InodeId(report.file)).or_default().push(report),
@@ -369,7 +372,8 @@ mod tests {
             (1..).map(BlockServiceId).zip([0, STALE, STALE | DECOMMISSIONED].map(disk)).collect();
         let report = |service| pb::BadBlock { block_service: service, block: 7, file: 9, kind: 1 };
         let mut forget = Vec::new();
-        let files = to_look_at(&disks, [1, 2, 3, 4].map(report).to_vec(), &mut forget);
+        let files =
+            to_look_at(&disks, &[BlockServiceId(3)].into(), [1, 2, 3, 4].map(report).to_vec(), &mut forget);
         assert_eq!(files, BTreeMap::from([(InodeId(9), vec![report(1)])]));
         assert_eq!(forget, [report(3)]);
     }

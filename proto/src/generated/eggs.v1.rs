@@ -1937,6 +1937,9 @@ pub struct ListServiceFiles {
     pub after_file: u64,
     #[prost(uint32, tag = "3")]
     pub limit: u32,
+    /// Also list the files in writing that have only reserved places there. All shards know this from level 6 on.
+    #[prost(bool, tag = "700")]
+    pub with_reserved: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListServiceFilesReply {
@@ -6662,7 +6665,7 @@ pub struct RegistryRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301, 430, 431, 432, 433, 434, 435, 436, 437, 438, 520, 600, 620"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301, 430, 431, 432, 433, 434, 435, 436, 437, 438, 520, 600, 700, 620"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -6808,6 +6811,9 @@ pub mod registry_request {
         /// From level 5 on.
         #[prost(message, tag = "600")]
         SetLosses(super::SetLosses),
+        /// Level 6.
+        #[prost(message, tag = "700")]
+        ScrubDisks(super::ScrubDisks),
         #[prost(message, tag = "620")]
         AllowMove(super::AllowMove),
     }
@@ -7065,7 +7071,7 @@ pub struct BlockServiceInfo {
     #[prost(string, tag = "4")]
     pub address: ::prost::alloc::string::String,
     /// Bit set of eggs_proto::flags: NO_READ 1, NO_WRITE 2, DECOMMISSIONED 4, STALE 8 (not heard of), LOST 16 (its disk is gone),
-    /// BUCKET 32.
+    /// BUCKET 32, WRITTEN_OFF 64 (the janitor has set DECOMMISSIONED).
     #[prost(uint32, tag = "5")]
     pub flags: u32,
     #[prost(uint64, tag = "6")]
@@ -7126,6 +7132,23 @@ pub struct BlockServiceInfo {
     /// Level 5: the oldest disk of its drive, if that is another one.
     #[prost(fixed64, tag = "602")]
     pub shares_drive_with: u64,
+    /// These two are as in BlockServiceReport.
+    #[prost(string, tag = "701")]
+    pub write_error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "702")]
+    pub io_errors_overcome: u64,
+    /// Level 6: the scrub of this disk that has not finished.
+    #[prost(message, optional, tag = "703")]
+    pub scrub: ::core::option::Option<DiskScrub>,
+    /// Level 6: how many of `reported_blocks` belong to spans that cannot be rebuilt.
+    #[prost(uint32, tag = "704")]
+    pub lost_blocks: u32,
+    /// Level 6: as in BlockServiceRow.
+    #[prost(bool, tag = "705")]
+    pub was_closed_before_upgrade: bool,
+    /// `eggsctl up` serves it.
+    #[prost(bool, tag = "706")]
+    pub is_of_up: bool,
 }
 /// When the janitor gives up a disk that is away, so that its blocks are rebuilt, or why it does not.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7435,6 +7458,18 @@ pub struct BlockServiceReport {
     /// How long a flush or the write of one MiB has recently taken. 0: not known.
     #[prost(uint32, tag = "600")]
     pub write_micros: u32,
+    /// Absent for a bucket, for a disk that is not open, and from block services of earlier releases.
+    #[prost(message, optional, tag = "700")]
+    pub counter: ::core::option::Option<DiskCounter>,
+    /// Why the last write has failed, until a probe succeeds. The disk is read-only meanwhile.
+    #[prost(string, tag = "701")]
+    pub write_error: ::prost::alloc::string::String,
+    /// How many of `io_errors` were failed writes after which a probe has succeeded.
+    #[prost(uint64, tag = "702")]
+    pub io_errors_overcome: u64,
+    /// Equal for the disks of one machine that share their free space. A process divides it only between its own disks. 0: not known.
+    #[prost(fixed64, tag = "703")]
+    pub space_pool: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Registered {
@@ -7473,6 +7508,9 @@ pub struct SetFlags {
     pub set: u32,
     #[prost(uint32, tag = "3")]
     pub clear: u32,
+    /// From a janitor that sets DECOMMISSIONED. From level 6 on, the flag is then cleared when the disk returns.
+    #[prost(bool, tag = "700")]
+    pub is_write_off: bool,
 }
 /// Disks that are gone for good and hold nothing any more: nobody speaks of them again. Needs the cluster secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8176,6 +8214,9 @@ pub struct ListBadBlocks {
     /// These are repaired, or were not bad: forget them first.
     #[prost(message, repeated, tag = "1")]
     pub forget: ::prost::alloc::vec::Vec<BadBlock>,
+    /// Level 6: these reported blocks belong to spans that cannot be rebuilt.
+    #[prost(message, repeated, tag = "700")]
+    pub lost: ::prost::alloc::vec::Vec<BadBlock>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListBadBlocksReply {
@@ -8902,6 +8943,9 @@ pub struct Layouts {
     /// Where a policy names the class.
     #[prost(message, repeated, tag = "3")]
     pub classes: ::prost::alloc::vec::Vec<UsualLayouts>,
+    /// Level 6. A pool without a target takes the default for its number of drives.
+    #[prost(message, repeated, tag = "700")]
+    pub targets: ::prost::alloc::vec::Vec<PoolTarget>,
 }
 /// The layouts while all drives are there and have room. Absent: there are no disks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8924,6 +8968,61 @@ pub struct KeptRows {
     pub groups: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, repeated, tag = "3")]
     pub block_services: ::prost::alloc::vec::Vec<u64>,
+}
+/// What the fitted spans on a pool of disks should survive (ADR 0090).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PoolTarget {
+    /// 0: flash and hard disks together.
+    #[prost(uint32, tag = "1")]
+    pub storage_class: u32,
+    /// The number of drives. SetLosses overrides it.
+    #[prost(uint32, tag = "2")]
+    pub losses: u32,
+    /// The number before an admin took drives away. It applies again when they return or are replaced.
+    #[prost(uint32, tag = "3")]
+    pub former_losses: u32,
+    /// Spans need not survive a failure domain, because that would have cost space when the third domain came.
+    #[prost(bool, tag = "4")]
+    pub ignores_domains: bool,
+}
+/// Shows whether a disk is an older copy of itself (ADR 0090).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskCounter {
+    /// Random each time the disk is opened.
+    #[prost(fixed64, tag = "1")]
+    pub opening: u64,
+    /// The counter when the disk was opened.
+    #[prost(fixed64, tag = "2")]
+    pub at_opening: u64,
+    /// The counter that is durable on the disk now.
+    #[prost(fixed64, tag = "3")]
+    pub value: u64,
+}
+/// Starts a scrub of each of these disks, or records how far a janitor is with the scrub of one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrubDisks {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub block_services: ::prost::alloc::vec::Vec<u64>,
+    /// Only from a janitor. It is ignored if the disk has another scrub by now.
+    #[prost(message, optional, tag = "2")]
+    pub progress: ::core::option::Option<DiskScrub>,
+}
+/// A check of all blocks that files have on one disk.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskScrub {
+    /// This also identifies the scrub.
+    #[prost(fixed64, tag = "1")]
+    pub started_at: u64,
+    #[prost(enumeration = "ScrubReason", tag = "2")]
+    pub reason: i32,
+    /// The blocks of this many shards are checked, and those of the next shard up to this file.
+    #[prost(uint32, tag = "3")]
+    pub shards_checked: u32,
+    #[prost(fixed64, tag = "4")]
+    pub after_file: u64,
+    /// The blocks that no file needs are erased for this many shards.
+    #[prost(uint32, tag = "5")]
+    pub shards_swept: u32,
 }
 /// What a store holds: one data directory of a daemon. Its id is made with the directory; an empty disk in
 /// the place of an old one is another store.
@@ -9001,6 +9100,8 @@ pub enum RepairHold {
     TooMany = 1,
     /// The janitor's settings leave giving up disks to people.
     Manual = 2,
+    /// No span could be rebuilt on the remaining drives.
+    NothingToRebuild = 3,
 }
 impl RepairHold {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -9012,6 +9113,7 @@ impl RepairHold {
             Self::None => "REPAIR_HOLD_NONE",
             Self::TooMany => "REPAIR_HOLD_TOO_MANY",
             Self::Manual => "REPAIR_HOLD_MANUAL",
+            Self::NothingToRebuild => "REPAIR_HOLD_NOTHING_TO_REBUILD",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -9020,6 +9122,7 @@ impl RepairHold {
             "REPAIR_HOLD_NONE" => Some(Self::None),
             "REPAIR_HOLD_TOO_MANY" => Some(Self::TooMany),
             "REPAIR_HOLD_MANUAL" => Some(Self::Manual),
+            "REPAIR_HOLD_NOTHING_TO_REBUILD" => Some(Self::NothingToRebuild),
             _ => None,
         }
     }
@@ -9236,6 +9339,42 @@ impl HandoverState {
             "HANDOVER_WAITING" => Some(Self::HandoverWaiting),
             "HANDOVER_RUNNING" => Some(Self::HandoverRunning),
             "HANDOVER_DONE" => Some(Self::HandoverDone),
+            _ => None,
+        }
+    }
+}
+/// A scrub that replaces another keeps the higher reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ScrubReason {
+    Requested = 0,
+    /// The disk is used again after its garbage was forgotten.
+    Returned = 1,
+    /// The disk had more bad blocks than the registry records.
+    Damaged = 2,
+    /// The disk is an older copy of itself.
+    WentBack = 3,
+}
+impl ScrubReason {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Requested => "SCRUB_REASON_REQUESTED",
+            Self::Returned => "SCRUB_REASON_RETURNED",
+            Self::Damaged => "SCRUB_REASON_DAMAGED",
+            Self::WentBack => "SCRUB_REASON_WENT_BACK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SCRUB_REASON_REQUESTED" => Some(Self::Requested),
+            "SCRUB_REASON_RETURNED" => Some(Self::Returned),
+            "SCRUB_REASON_DAMAGED" => Some(Self::Damaged),
+            "SCRUB_REASON_WENT_BACK" => Some(Self::WentBack),
             _ => None,
         }
     }
@@ -11417,7 +11556,7 @@ pub struct RegistryCommand {
     pub date: u64,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520, 622, 600, 610, 638, 611, 612"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520, 622, 600, 610, 638, 611, 612, 700, 701, 702"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -11532,6 +11671,13 @@ pub mod registry_command {
         /// True: a new reign begins. False: the last one goes on.
         #[prost(bool, tag = "612")]
         NoteReign(bool),
+        /// Level 6, as all that follow.
+        #[prost(message, tag = "700")]
+        ScrubDisks(super::ScrubDisks),
+        #[prost(message, tag = "701")]
+        RecordDamage(super::ReportBlocks),
+        #[prost(message, tag = "702")]
+        UpdateDamage(super::ListBadBlocks),
     }
 }
 /// Ends the passes of the oldest epoch.
@@ -11587,6 +11733,15 @@ pub struct PutBlockServices {
     /// As in RegisterBlockServices. Rows keep it from level 3 on.
     #[prost(string, tag = "4")]
     pub host: ::prost::alloc::string::String,
+    /// Level 6: as in RegisterBlockServices.
+    #[prost(fixed64, tag = "700")]
+    pub boot: u64,
+    /// Level 6: the process also serves a disk that an earlier start has registered.
+    #[prost(bool, tag = "701")]
+    pub is_restarted: bool,
+    /// Level 6: the disks that are older copies of themselves.
+    #[prost(fixed64, repeated, tag = "702")]
+    pub went_back: ::prost::alloc::vec::Vec<u64>,
 }
 /// A store that is new, or has moved.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12353,6 +12508,9 @@ pub struct RegistryMetaRow {
     /// Level 5. Not 0 during a LockSearch: the latest date that was asked for since it began.
     #[prost(fixed64, tag = "622")]
     pub locked_during_search: u64,
+    /// Level 6.
+    #[prost(message, repeated, tag = "700")]
+    pub targets: ::prost::alloc::vec::Vec<PoolTarget>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedUser {
@@ -12434,6 +12592,23 @@ pub struct BlockServiceRow {
     /// Level 5: the last one that it has reported.
     #[prost(fixed64, tag = "600")]
     pub device: u64,
+    /// Level 6, as all that follow: the start of the process that has registered it.
+    #[prost(fixed64, tag = "700")]
+    pub first_boot: u64,
+    #[prost(message, optional, tag = "701")]
+    pub counter: ::core::option::Option<DiskCounter>,
+    #[prost(message, optional, tag = "702")]
+    pub scrub: ::core::option::Option<DiskScrub>,
+    /// Its rows of bad blocks, how many of those are lost, and the reports for which there was no row left.
+    #[prost(uint32, tag = "703")]
+    pub bad_blocks: u32,
+    #[prost(uint32, tag = "704")]
+    pub lost_blocks: u32,
+    #[prost(uint64, tag = "705")]
+    pub unlisted_blocks: u64,
+    /// It was DECOMMISSIONED below level 6, perhaps by the janitor, and no admin has changed its flags since.
+    #[prost(bool, tag = "706")]
+    pub was_closed_before_upgrade: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoreRow {
@@ -12481,6 +12656,15 @@ pub struct FileUse {
     pub until: u64,
     #[prost(bool, tag = "622")]
     pub is_written: bool,
+}
+/// Level 6: a block that was reported as missing or corrupt, until it is repaired or purged.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DamageRow {
+    #[prost(message, optional, tag = "1")]
+    pub block: ::core::option::Option<BadBlock>,
+    /// A janitor has found that its span cannot be rebuilt.
+    #[prost(bool, tag = "2")]
+    pub is_lost: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerBatch {

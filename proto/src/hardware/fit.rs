@@ -98,7 +98,7 @@ impl Hardware {
             disk.is_alive && has_room && !request.avoid.contains(&disk.id)
         };
         let Some(widest) = self.fit_on(request, protection, &takes) else {
-            let alive = self.places(request.pool(), usize::MAX, &|disk| disk.is_alive) as u32;
+            let alive = self.drives_alive(request.pool());
             let needed = protection.parity.saturating_add(request.fitting.data_min.max(1));
             return Err(if alive < needed {
                 Shortage::Drives { needed, alive }
@@ -115,10 +115,12 @@ impl Hardware {
         Ok(quick.map_or(widest, |quick| Fitted { spares_slow: true, ..quick }))
     }
 
-    /// The layouts of spans while all drives are there and have room, for clients.
+    /// The layouts of spans while all drives have room, and all are there that were not written off. Clients try these first.
     pub fn layouts(&self) -> pb::Layouts {
         let mut disks = BTreeMap::<u32, u32>::new();
-        self.disks.iter().for_each(|disk| *disks.entry(disk.storage_class).or_default() += 1);
+        for disk in self.disks.iter().filter(|disk| !disk.is_written_off) {
+            *disks.entry(disk.storage_class).or_default() += 1;
+        }
         let of_class = |(&class, &disks): (&u32, &u32)| pb::UsualLayouts {
             disks,
             ..self.usual(pb::Fit::InClass, class, class)
@@ -130,6 +132,7 @@ impl Hardware {
         };
         pb::Layouts {
             losses: self.losses,
+            targets: self.targets.clone(),
             any_class: Some(self.usual(pb::Fit::AnyClass, small, large)),
             classes: disks.iter().map(of_class).collect(),
         }
@@ -138,7 +141,8 @@ impl Hardware {
     fn usual(&self, fit: pb::Fit, small_class: u32, large_class: u32) -> pb::UsualLayouts {
         let layout = |size, class| {
             let request = Request::new(size, class, pb::Fitting::new(fit, 0));
-            self.fit_on(&request, self.goal(request.pool()), &|_, _| true).map(|fitted| fitted.layout)
+            let protection = self.protection_on(request.pool(), 0, &|disk| !disk.is_written_off);
+            self.fit_on(&request, protection, &|disk, _| !disk.is_written_off).map(|fitted| fitted.layout)
         };
         pb::UsualLayouts {
             small: layout(DEFAULT_MIRROR_BYTES, small_class),

@@ -39,9 +39,9 @@ pub struct Dues {
     pub domains: Vec<(u64, usize)>,
 }
 
-type Measure = fn(&Disk) -> u64;
-const AVAILABLE: Measure = |disk| disk.available_bytes;
-const CAPACITY: Measure = |disk| disk.capacity_bytes;
+pub(super) type Measure = fn(&Disk) -> u64;
+pub(super) const AVAILABLE: Measure = |disk| disk.available_bytes;
+pub(super) const CAPACITY: Measure = |disk| disk.capacity_bytes;
 
 impl Hardware {
     /// How much more can be stored by these [complete](policy::complete) policies. `None`: large files go to a bucket.
@@ -104,7 +104,7 @@ impl Hardware {
         bytes(Pool::Class(FLASH)).saturating_add(bytes(Pool::Class(HDD))) < mixed - mixed / UNUSED_PARTS
     }
 
-    fn data_bytes(&self, pool: Pool, protection: Protection, measure: Measure) -> u64 {
+    pub(super) fn data_bytes(&self, pool: Pool, protection: Protection, measure: Measure) -> u64 {
         let parity = protection.parity as usize;
         let blocks = self.data_max(pool, protection.parity) as usize + parity;
         let lanes = self.lanes_by_domain(pool, protection.per_domain().min(blocks), measure).concat();
@@ -121,7 +121,7 @@ fn usable(disks: &[Disk], pool: Pool) -> impl Iterator<Item = &Disk> {
     disks.iter().filter(move |disk| disk.is_alive && pool.has(disk.storage_class))
 }
 
-fn room(drive: &[Disk], pool: Pool, measure: Measure) -> u64 {
+pub(super) fn room(drive: &[Disk], pool: Pool, measure: Measure) -> u64 {
     usable(drive, pool).map(measure).fold(0, u64::saturating_add)
 }
 

@@ -36,9 +36,12 @@ impl Hardware {
     /// A layout in which a fitted span of `size` bytes survives more, if there is room for one now.
     pub fn stronger(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let fitted = self.at_least_as_strong(shape, size, parity_min)?;
-        // A drive that is away may be one that was replaced, so it is no reason to store everything again.
-        let alive = self.places(shape.pool(), usize::MAX, &|disk| disk.is_alive) as u32;
-        let parity = self.losses.unwrap_or(default_losses(alive)).min(fitted.protection.parity);
+        // Without a stored target, a drive that is away may be one that was replaced, so it is no reason to store everything again.
+        let wanted = match self.targets.is_empty() {
+            true => self.losses.unwrap_or(default_losses(self.drives_alive(shape.pool()))),
+            false => self.wanted_losses(shape.pool()),
+        };
+        let parity = wanted.min(fitted.protection.parity);
         let worthwhile = Protection { parity, ..fitted.protection };
         (!worthwhile.is_met_by(shape)).then_some(fitted)
     }
@@ -50,8 +53,8 @@ impl Hardware {
         (is_as_safe && fitted.layout.data > shape.data).then_some(fitted)
     }
 
-    /// A layout for a fitted span with a block for which no other drive is left. Its parity falls only if the cluster has too few drives
-    /// for a stripe with it for good, not because some are away or full.
+    /// A layout for a fitted span with a block for which no other drive is left. Its parity falls only if an admin has left too few drives
+    /// for a stripe with it, and not because some are away, written off or full.
     pub fn narrower(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let drives = self.drives(shape.pool());
         let in_stripe = drives.saturating_sub(2).max(default_losses(drives));

@@ -74,7 +74,7 @@ pub(crate) fn list_service_files(
         _ => prefix_end(&[schema::EDEN]),
     };
     // One more than fits, so that it is known whether there are more.
-    for found in outside_spans(view, service, InodeId(op.after_file), &to, limit + 1)? {
+    for found in outside_spans(view, op, &to, limit + 1)? {
         match reply.files.binary_search_by_key(&found.file, |listed| listed.file) {
             Ok(at) => reply.files[at].blocks += found.blocks,
             Err(at) => reply.files.insert(at, found),
@@ -95,11 +95,11 @@ fn unpublished(view: &dyn Table, listed: pb::ServiceFile) -> Result<pb::ServiceF
 /// Files after `after_file` with blocks on a service that B does not count, no more than `limit`.
 fn outside_spans(
     view: &dyn Table,
-    service: BlockServiceId,
-    after_file: InodeId,
+    op: &pb::ListServiceFiles,
     to: &[u8],
     limit: usize,
 ) -> Result<Vec<pb::ServiceFile>, TableError> {
+    let (service, after_file) = (BlockServiceId(op.block_service), InodeId(op.after_file));
     let mut files = Vec::new();
     let has_horizon = read_meta(view)?.level >= LEVEL_NEEDS;
     scan(view, &after(&schema::eden_key(after_file)), to, |key, value| {
@@ -110,7 +110,9 @@ fn outside_spans(
         let row: pb::EdenRow = schema::decode(value.clone())?;
         let may_wait = row.expired && has_horizon;
         let pending = row.pending.iter().filter(|_| !row.expired || may_wait).flat_map(block_index::blocks);
-        let all = pending.chain(row.garbage.iter().filter(|_| may_wait));
+        // A reserved place is listed as garbage until its file is published (SH-27).
+        let is_reserved = op.with_reserved && row.reserved.is_some() && !row.expired;
+        let all = pending.chain(row.garbage.iter().filter(|_| may_wait || is_reserved));
         let blocks = all.filter(|block| block.block_service == service.0).count() as u32;
         if blocks > 0 {
             let pb::EdenRow { deadline, expired, .. } = row;

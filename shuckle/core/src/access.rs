@@ -72,6 +72,7 @@ pub fn operation_name(op: &Op) -> &'static str {
         Op::RenewUser(_) => "renew_user",
         Op::RaiseReplicas(_) => "raise_replicas",
         Op::SetLosses(_) => "set_losses",
+        Op::ScrubDisks(_) => "scrub_disks",
         Op::Close(_) => "close",
         Op::ListCaches(_) => "list_caches",
         Op::ChangeExport(_) => "change_export",

@@ -70,7 +70,7 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
     }
     let outlooks = || disks.iter().filter_map(|info| info.repair);
     let why = outlooks().find_map(|outlook| match outlook.hold() {
-        pb::RepairHold::None => None,
+        pb::RepairHold::None | pb::RepairHold::NothingToRebuild => None,
         pb::RepairHold::TooMany => Some("too many disks are down"),
         pb::RepairHold::Manual if Destruction::GivingUp.waits(map) => {
             Some("disks are waited for until `eggsctl gc run`")
@@ -80,7 +80,14 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
     if let Some(why) = why {
         return Some(format!("repair begins only with `eggsctl disk remove`: {why}"));
     }
-    let seconds = || outlooks().map(|outlook| outlook.seconds_left);
+    let can_be_rebuilt = |outlook: &pb::RepairOutlook| outlook.hold() != pb::RepairHold::NothingToRebuild;
+    if outlooks().next().is_some() && !outlooks().any(|outlook| can_be_rebuilt(&outlook)) {
+        return Some(
+            "nothing can be rebuilt on the other drives, so the cluster waits for a return or a new drive"
+                .to_owned(),
+        );
+    }
+    let seconds = || outlooks().filter(can_be_rebuilt).map(|outlook| outlook.seconds_left);
     let (first, last) = (duration(seconds().min()?), duration(seconds().max()?));
     Some(if first == last {
         format!("repair begins in {first}")

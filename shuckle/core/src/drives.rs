@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use eggs_machine::{Table, Tx};
 use eggs_proto::hardware::LOSSES_MAX;
 use eggs_proto::limits::LEVEL_DRIVES;
-use eggs_proto::{BlockServiceId, Message, RegistryError, ServiceError, flags, pb};
+use eggs_proto::{BlockServiceId, Message, RegistryError, ServiceError, Time, flags, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
-use crate::health::{Step, log};
-use crate::machine::{Stop, founding};
-use crate::{away, level, schema};
+use crate::health::{Health, Step, log};
+use crate::machine::{Stop, conflict, founding};
+use crate::targets::LossesEffect;
+use crate::{away, level, schema, targets};
 
 /// A drive is slow if its writes take this many times as long as is usual in its class, …
 const SLOW_FACTOR: u32 = 5;
@@ -34,6 +35,7 @@ pub fn arrange(disks: &mut [pb::BlockServiceInfo], stored: &BTreeMap<u64, u64>) 
     let mut oldest = BTreeMap::new();
     for disk in disks {
         let is_of_up = is_domain_of_up(&disk.failure_domain) && !disk.host.is_empty();
+        disk.is_of_up = is_of_up;
         let within = if is_of_up { disk.host.clone() } else { disk.failure_domain.clone() };
         if has_hosts {
             disk.failure_domain.clone_from(&within);
@@ -47,7 +49,7 @@ pub fn arrange(disks: &mut [pb::BlockServiceInfo], stored: &BTreeMap<u64, u64>) 
 }
 
 fn is_gone(disk: &pb::BlockServiceInfo) -> bool {
-    disk.flags & flags::DECOMMISSIONED != 0 && !flags::readable(disk.flags)
+    !flags::is_intended(disk.flags) && !flags::readable(disk.flags)
 }
 
 /// The part of a device's number that stands for its machine until that restarts.
@@ -58,6 +60,24 @@ fn boot(device: u64) -> u64 {
 /// `eggsctl up` makes each disk a failure domain, as in `disk-03`.
 fn is_domain_of_up(domain: &str) -> bool {
     domain.strip_prefix("disk-").is_some_and(|number| number.len() >= 2 && number.parse::<u32>().is_ok())
+}
+
+/// Divides the space that several processes share, such as containers on one machine. Each has reported equal parts of all of it.
+/// `pool_of` gives the pool that a disk has reported, or 0.
+pub(crate) fn divide_shared_space(disks: &mut [pb::BlockServiceInfo], pool_of: impl Fn(u64) -> u64) {
+    let mut pools = BTreeMap::<u64, Vec<&mut pb::BlockServiceInfo>>::new();
+    for disk in disks.iter_mut().filter(|disk| disk.flags & (flags::STALE | flags::LOST) == 0) {
+        pools.entry(pool_of(disk.id)).or_default().push(disk);
+    }
+    pools.remove(&0);
+    for disks in pools.into_values() {
+        let processes =
+            BTreeSet::from_iter(disks.iter().map(|disk| (&disk.host, &disk.address))).len() as u64;
+        for disk in disks {
+            disk.capacity_bytes /= processes;
+            disk.available_bytes /= processes;
+        }
+    }
 }
 
 /// Compares each device with the median of its class. Its quickest disk speaks for it.
@@ -105,15 +125,29 @@ pub(crate) fn follow_restart(tx: &mut Tx<'_>, op: &pb::PutBlockServices) -> Resu
     Ok(())
 }
 
-pub(crate) fn request_losses(view: &dyn Table, op: pb::SetLosses) -> Result<Step, Stop> {
-    check_losses(view, op)?;
-    Ok(log(Command::SetLosses(op)))
+impl Health {
+    pub(crate) fn set_losses(&self, view: &dyn Table, op: pb::SetLosses, now: Time) -> Result<Step, Stop> {
+        check_losses(view, op)?;
+        let effect = LossesEffect::of(&self.map(view, now, false)?, op.losses);
+        if effect.fills_cluster() {
+            let message = format!(
+                "this would stop all writes, because the stored files would not fit if they had to survive the loss of {}: \
+                 first add space, or purge files",
+                effect.survived()
+            );
+            return Err(conflict(message).into());
+        }
+        Ok(log(Command::SetLosses(op)))
+    }
 }
 
 pub(crate) fn set_losses(tx: &mut Tx<'_>, op: pb::SetLosses) -> Result<Reply, Stop> {
     check_losses(tx, op)?;
     let row = pb::RegistryMetaRow { losses: op.losses, ..schema::meta(tx)?.ok_or_else(founding)? };
     tx.put(schema::META, row.encode_to_vec())?;
+    if op.losses.is_none() {
+        targets::reset(tx)?;
+    }
     Ok(Reply::Registered(pb::Registered::default()))
 }
 

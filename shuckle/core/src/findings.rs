@@ -93,6 +93,9 @@ pub const KINDS: &[Kind] = &[
     Kind::Copy,
     Kind::NewerBackup,
     Kind::FollowerStopped,
+    Kind::DiskUnverified,
+    Kind::DiskNeeded,
+    Kind::ParityOffered,
 ];
 
 /// How urgent a finding is. The most urgent sorts first.

@@ -34,8 +34,9 @@ use crate::shared_map::LastMap;
 use crate::shares::Janitors;
 use crate::stores::{Lead, StoreHealth};
 use crate::{
-    access, access_keys, accounts, doubts, drives, exports, grants, handovers, invitations, janitor, machine,
-    members, pins, planner, schema, usage, user_groups, users, validate,
+    access, access_keys, accounts, damage, disk_scrubs, doubts, drives, evidence, exports, grants, handovers,
+    invitations, janitor, machine, members, pins, planner, schema, targets, usage, user_groups, users,
+    validate,
 };
 
 /// A store that was silent for this long is replaced, unless the settings say otherwise.
@@ -85,6 +86,7 @@ pub struct Health {
     /// Stores and disks that registered from a new address.
     pub(crate) claims: Claims,
     pub(crate) detours: Detours,
+    /// The bad blocks that were reported below level 6. [`damage`] stores later ones.
     pub(crate) reports: BTreeMap<BlockServiceId, Reports>,
     /// The next list of reports begins with this disk.
     pub(crate) reports_from: BlockServiceId,
@@ -126,6 +128,8 @@ pub(crate) struct ServiceHealth {
     /// Its last report, without the key.
     pub(crate) report: pb::BlockServiceReport,
     pub(crate) level: u32,
+    /// The last counter that it has reported, which may be later than that of its row.
+    counter: Option<pb::DiskCounter>,
 }
 
 #[derive(Debug, Default)]
@@ -210,7 +214,7 @@ impl Health {
             },
             Op::Map(op) => Ok(Step::Answer(Reply::Map(self.shared_map(view, op, now)?.answer(op, now)))),
             Op::ReportBlocks(op) => self.report_blocks(view, op, now),
-            Op::SetFlags(op) => set_flags(view, op),
+            Op::SetFlags(op) => self.set_flags(view, op, now),
             Op::RegisterStore(op) => self.register_store(view, op, now),
             Op::RegisterBlockServices(op) => self.register_block_services(view, op, now),
             Op::SetReplicas(op) => self.set_replicas(view, op, now),
@@ -220,7 +224,7 @@ impl Health {
                 .inspect(|_| self.note_outlooks(op))
                 .and_then(|step| handovers::announce(view, step))
                 .and_then(|step| self.announce_backups(view, op.boot, step)),
-            Op::ListBadBlocks(op) => self.list_bad_blocks(op),
+            Op::ListBadBlocks(op) => self.list_bad_blocks(view, op),
             Op::PutJob(op) => janitor::put_job(view, op),
             Op::ForgetBlockServices(op) => self.forget_block_services(view, op, now),
             Op::PutPin(op) => pins::request(view, Command::PutPin(op.clone())),
@@ -276,7 +280,8 @@ impl Health {
             Op::ChangeBackups(op) => backups::settings::request(view, op),
             Op::RenewUser(op) => users::request_renewal(view, op),
             Op::RaiseReplicas(op) => self.raise_replicas(view, *op, now),
-            Op::SetLosses(op) => drives::request_losses(view, *op),
+            Op::SetLosses(op) => self.set_losses(view, *op, now),
+            Op::ScrubDisks(op) => disk_scrubs::request(view, op),
             Op::Close(op) => self.close(view, *op, now),
             Op::TakeCredit(_) => Err(RegistryError::Internal.with("the shell gives credit").into()),
             Op::SetUser(op) => accounts::request(view, op),
@@ -341,11 +346,15 @@ impl Health {
         validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)?;
         let stores_usage = usage::is_stored(view)?;
         let stores_devices = drives::are_stored(view)?;
+        let stores_evidence = targets::are_stored(view)?;
+        let mut went_back = Vec::new();
+        let mut is_restarted = false;
         let mut changed = Vec::new();
         let mut heard = Vec::new();
         let mut new = 0;
         let mut refused: Option<pb::Error> = None;
         for report in &op.block_services {
+            validate::write_error(report)?;
             let id = BlockServiceId(report.id);
             let known = schema::block_service(view, id)?;
             if is_forgotten(known.as_ref(), report) {
@@ -376,12 +385,23 @@ impl Health {
             let report = usage::completed(report, before.map(|before| &before.report), known.as_ref());
             let mut health = ServiceHealth::of(op, &report, before, now);
             let row = machine::row_of(&op.address, &op.failure_domain, &report);
+            is_restarted |= known.as_ref().is_some_and(|known| known.first_boot != op.boot);
+            let counters =
+                [known.as_ref().and_then(|known| known.counter), before.and_then(|before| before.counter)];
+            if stores_evidence
+                && counters.into_iter().any(|before| evidence::went_back(before, report.counter))
+            {
+                went_back.push(id.0);
+            }
+            let ago = now.since(health.logged_at);
             let has_news = |known: pb::BlockServiceRow| {
                 worth_logging(&known, &row)
+                    || went_back.contains(&id.0)
+                    || stores_evidence
+                        && evidence::is_worth_logging(&known, &report, ago, self.services.len())
                     || machine::brings_key(&known, &report)
                     || stores_devices && ![0, known.device].contains(&report.device)
-                    || stores_usage
-                        && usage::worth_logging(&known, &op.host, &report, now.since(health.logged_at))
+                    || stores_usage && usage::worth_logging(&known, &op.host, &report, ago)
             };
             if known.is_none_or(has_news) {
                 health.logged_at = now;
@@ -402,8 +422,15 @@ impl Health {
             return Ok(registered());
         }
         let (address, failure_domain) = (op.address.clone(), op.failure_domain.clone());
-        let put =
-            pb::PutBlockServices { address, failure_domain, block_services: changed, host: op.host.clone() };
+        let put = pb::PutBlockServices {
+            address,
+            failure_domain,
+            block_services: changed,
+            host: op.host.clone(),
+            boot: op.boot,
+            is_restarted,
+            went_back,
+        };
         Ok(log(Command::PutBlockServices(put)))
     }
 
@@ -457,6 +484,10 @@ impl Health {
                 return Err(RegistryError::NotFound.with(id).into());
             }
         }
+        if targets::are_stored(view)? {
+            let news = damage::news(view, op)?;
+            return Ok(if news.blocks.is_empty() { registered() } else { log(Command::RecordDamage(news)) });
+        }
         for block in &op.blocks {
             let reported = Reported { file: block.file, kind: block.kind(), at: now };
             let reports = self.reports.entry(BlockServiceId(block.block_service)).or_default();
@@ -473,18 +504,26 @@ impl Health {
     }
 
     /// The blocks of a report that replace no other one, and fit into a quarter of the places (RG-37).
-    pub(crate) fn spare_reports(&self, op: &pb::ReportBlocks) -> pb::ReportBlocks {
+    pub(crate) fn spare_reports(
+        &self,
+        view: &dyn Table,
+        op: &pb::ReportBlocks,
+    ) -> Result<pb::ReportBlocks, TableError> {
+        let recorded = damage::counts(view)?;
+        let in_all = self.remembered + recorded.values().sum::<usize>();
         let mut blocks = Vec::new();
         for block in &op.blocks {
-            let known = self.reports.get(&BlockServiceId(block.block_service)).map(|reports| &reports.blocks);
+            let disk = BlockServiceId(block.block_service);
+            let known = self.reports.get(&disk).map(|reports| &reports.blocks);
+            let on_disk = known.map_or(0, BTreeMap::len) + recorded.get(&disk).copied().unwrap_or(0);
             if known.is_none_or(|known| !known.contains_key(&block.block))
-                && known.map_or(0, BTreeMap::len) + blocks.len() < REPORTED_PER_SERVICE_MAX / 4
-                && self.remembered + blocks.len() < REPORTED_MAX / 4
+                && on_disk + blocks.len() < REPORTED_PER_SERVICE_MAX / 4
+                && in_all + blocks.len() < REPORTED_MAX / 4
             {
                 blocks.push(*block);
             }
         }
-        pb::ReportBlocks { blocks }
+        Ok(pb::ReportBlocks { blocks })
     }
 
     /// Forgets everything that was heard about it.
@@ -532,6 +571,7 @@ impl ServiceHealth {
             }),
             report: pb::BlockServiceReport { key: bytes::Bytes::new(), ..report.clone() },
             level: op.level,
+            counter: evidence::latest(before.and_then(|before| before.counter), report.counter),
         }
     }
 }
@@ -546,16 +586,6 @@ fn worth_logging(known: &pb::BlockServiceRow, row: &pb::BlockServiceRow) -> bool
     let capacity = row.capacity_bytes != 0
         && known.capacity_bytes.abs_diff(row.capacity_bytes) > known.capacity_bytes / CAPACITY_PARTS;
     moved || capacity
-}
-
-fn set_flags(view: &dyn Table, op: &pb::SetFlags) -> Result<Step, Stop> {
-    validate::set_flags(op)?;
-    for id in op.block_services.iter().copied().map(BlockServiceId) {
-        if schema::block_service(view, id)?.is_none() {
-            return Err(RegistryError::NotFound.with(id).into());
-        }
-    }
-    Ok(log(Command::SetFlags(op.clone())))
 }
 
 pub(crate) fn registered() -> Step {

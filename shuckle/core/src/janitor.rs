@@ -13,7 +13,7 @@ use pb::registry_reply::Result as Reply;
 use crate::health::{Health, REPORTED_PER_SERVICE_MAX, Reported, Step, log, registered};
 use crate::level::upgraded;
 use crate::machine::Stop;
-use crate::{schema, validate};
+use crate::{damage, schema, validate};
 
 /// The most reported blocks in one answer, always of whole block services. The janitor gets all of them in several
 /// answers.
@@ -48,12 +48,15 @@ impl Health {
     }
 
     /// Forgets repaired blocks, and lists the reported ones by block service and block.
-    pub(crate) fn list_bad_blocks(&mut self, op: &pb::ListBadBlocks) -> Result<Step, Stop> {
-        if op.forget.len() > validate::REPORT_BLOCKS_MAX {
+    pub(crate) fn list_bad_blocks(&mut self, view: &dyn Table, op: &pb::ListBadBlocks) -> Result<Step, Stop> {
+        if op.forget.len().max(op.lost.len()) > validate::REPORT_BLOCKS_MAX {
             return Err(RegistryError::Malformed.with("too many blocks to forget at once").into());
         }
         for block in &op.forget {
             self.forget_report(BlockServiceId(block.block_service), block.block);
+        }
+        if damage::is_changed_by(view, op)? {
+            return Ok(log(Command::UpdateDamage(op.clone())));
         }
         // The answers take turns, so that reports about disks that are away do not hide the others.
         let from = std::mem::take(&mut self.reports_from);
@@ -65,6 +68,9 @@ impl Health {
             }
             blocks.extend(reports.blocks().map(|(block, reported)| bad_block(service, block, &reported)));
         }
+        let (recorded, next) = damage::list(view, from, BAD_BLOCKS_PER_REPLY - blocks.len())?;
+        blocks.extend(recorded);
+        self.reports_from = next.unwrap_or(self.reports_from);
         Ok(Step::Answer(Reply::ListBadBlocks(pb::ListBadBlocksReply { blocks })))
     }
 }

@@ -63,7 +63,7 @@ fn janitor(boot: u64, tasks: Vec<pb::JanitorTask>, jobs: Vec<pb::JobProgress>) -
 }
 
 fn list(registry: &mut Registry, forget: Vec<pb::BadBlock>) -> Vec<pb::BadBlock> {
-    match registry.request(&Op::ListBadBlocks(pb::ListBadBlocks { forget })) {
+    match registry.request(&Op::ListBadBlocks(pb::ListBadBlocks { forget, ..Default::default() })) {
         Reply::ListBadBlocks(reply) => reply.blocks,
         other => panic!("{other:?}"),
     }

@@ -120,6 +120,12 @@ pub enum Kind {
     NewerBackup,
     /// `sync --follow` does not run for a copy here, or completes no round.
     FollowerStopped,
+    /// A disk is an older copy of itself, or has more bad blocks than are recorded, and its scrub has not finished.
+    DiskUnverified,
+    /// The cluster cannot meet its target without a disk that was written off, or that an earlier release has closed.
+    DiskNeeded,
+    /// The drives allow more redundancy than the target asks for.
+    ParityOffered,
     /// The cluster rejects the login of a mount on the machine that asks.
     LoginRejected,
 }

@@ -6,7 +6,7 @@
 //! both. [`plan`] derives from both what should change about groups.
 //!
 //! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `shares`, `mounts`, `pins`,
-//! `forgetting`, `away`, `usage`, `map`, `shared_map`),
+//! `forgetting`, `away`, `usage`, `map`, `shared_map`), [`targets`] (`disk_flags`, `evidence`, `damage`, `disk_scrubs`),
 //! `admit`, `binding`, `sessions`, `access` (`users`, `accounts`, `grants`, `user_groups`, [`ways`], `access_keys`, [`limited`],
 //! `delegation`, `invitations`), [`planner`], [`findings`], [`summary`] (`hosts`,
 //! [`repairs`], [`safety`] with `spans`), [`validate`], `history`, [`backups`], [`restored`] (`numbers`, `replicas`).
@@ -19,7 +19,8 @@
 //!   it and it works. A disk that comes from another address must wait (MayStillRun) until the process at the old
 //!   address speaks again or has been silent for 5 s. A bucket is the exception: several processes may serve it. After a
 //!   restore, the first process that serves a disk brings its key.
-//! - **RG-4** The flags NO_READ, NO_WRITE and DECOMMISSIONED of block services are set and cleared only by people.
+//! - **RG-4** The flags NO_READ, NO_WRITE and DECOMMISSIONED of block services are set and cleared only by people. The exception is a
+//!   silent disk that the janitor writes off: it is DECOMMISSIONED and WRITTEN_OFF until it works again or an admin decides about it.
 //!   STALE and LOST follow from heartbeats and are never stored.
 //! - **RG-5** A store has the same kind forever, and one process at a time. While that process sends heartbeats, one at
 //!   another address is refused (Conflict). So is a process that a later one has replaced. A second live store of the
@@ -100,6 +101,11 @@
 //!   is. It makes nothing public, and fills at most half of each table. A lowered pass allows none of this. Its own keys end with its login.
 //! - **RG-43** While the clocks of most hosts have leapt, the cluster is a copy or an unreviewed restore, or a backup has changes that it lacks,
 //!   the map says so. Then nothing expires, or is collected, purged, erased or exported.
+//! - **RG-44** From level 6 on, only an admin's command lowers the redundancy target. A new drive raises it only in a new cluster, for a mirror
+//!   on two similar drives, or if the cluster then holds as much as before. No change of flags leaves the cluster without a disk that takes blocks.
+//! - **RG-45** From level 6 on, a report of a bad block is in the log before it is answered, and stays there until a janitor has found the
+//!   block repaired or purged. A disk with more bad blocks than rows is scrubbed after those were repaired.
+//! - **RG-46** A disk that is opened with a lower counter than it has reported counts as missing until a janitor has checked all of its blocks.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -116,10 +122,14 @@ mod caches;
 mod claims;
 pub mod credit;
 pub mod cuts;
+mod damage;
 mod delegation;
+mod disk_flags;
+mod disk_scrubs;
 #[doc(hidden)]
 pub mod doubts;
 pub mod drives;
+mod evidence;
 mod exports;
 pub mod findings;
 mod forgetting;
@@ -156,6 +166,7 @@ mod shares;
 mod spans;
 mod stores;
 pub mod summary;
+pub mod targets;
 mod usage;
 mod user_groups;
 mod users;

@@ -39,7 +39,9 @@ impl Health {
         match (op, refusal(view, op, caller, time)?) {
             (_, Some(refusal)) => Ok(Step::Answer(Reply::Error(refusal))),
             (Op::ListExports(_), _) => Ok(Step::Answer(Reply::Exports(pb::Exports::default()))),
-            (Op::ReportBlocks(op), _) => self.request(view, &Op::ReportBlocks(self.spare_reports(op)), now),
+            (Op::ReportBlocks(op), _) => {
+                self.request(view, &Op::ReportBlocks(self.spare_reports(view, op)?), now)
+            }
             (Op::RegisterMount(op), _) => self
                 .register_mount(op, Some(caller.name()), now)
                 .or_else(|stop| stop.reply().map(Step::Answer)),
@@ -276,6 +278,7 @@ mod tests {
             failure_domain,
             block_services: vec![disk],
             host: "h".to_owned(),
+            ..Default::default()
         };
         assert_eq!(code(&apply(&mut table, 9, Command::PutBlockServices(disks))), 0);
         let report = |count, file| {

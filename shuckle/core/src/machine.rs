@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use eggs_machine::{ByRef, Machine, Outcome, Table, TableError, Tx};
-use eggs_proto::limits::{BLOCK_SERVICES_MAX, LEVEL_DRIVES, PROTOCOL_VERSION, REPLICAS};
+use eggs_proto::limits::{BLOCK_SERVICES_MAX, LEVEL_DRIVES, LEVEL_TARGETS, PROTOCOL_VERSION, REPLICAS};
 use eggs_proto::{
     BlockServiceId, ClusterId, GroupId, Message, RegistryError, ServiceError, StoreId, Time, address, flags,
     pb,
@@ -15,8 +15,9 @@ use pb::registry_reply::Result as Reply;
 use crate::history::{self, audit, events};
 use crate::repairs::count;
 use crate::{
-    access, access_keys, accounts, backups, doubts, drives, exports, forgetting, grants, handovers,
-    invitations, janitor, numbers, pins, replicas, schema, usage, user_groups, users, validate, ways,
+    access, access_keys, accounts, backups, damage, disk_flags, disk_scrubs, doubts, drives, evidence,
+    exports, forgetting, grants, handovers, invitations, janitor, numbers, pins, replicas, schema, targets,
+    usage, user_groups, users, validate, ways,
 };
 
 /// The registry's replicated state machine. Its reply is an encoded [`pb::RegistryReply`] without a
@@ -73,7 +74,7 @@ fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<
     let result = match command {
         Some(Command::Found(op)) => found(tx, time, &op),
         Some(Command::PutBlockServices(op)) => put_block_services(tx, time, &op),
-        Some(Command::SetFlags(op)) => set_flags(tx, &op),
+        Some(Command::SetFlags(op)) => disk_flags::apply(tx, time, &op),
         Some(Command::PutStore(op)) => put_store(tx, time, &op),
         Some(Command::PutGroups(op)) => put_groups(tx, &op),
         Some(Command::DrainHost(op)) => drain_host(tx, &op),
@@ -105,6 +106,9 @@ fn apply_command(tx: &mut Tx<'_>, time: Time, command: &[u8]) -> Result<Outcome<
         Some(Command::RenewUser(op)) => users::renew(tx, date, &op),
         Some(Command::RaiseReplicas(op)) => replicas::raise(tx, op),
         Some(Command::SetLosses(op)) => drives::set_losses(tx, op),
+        Some(Command::ScrubDisks(op)) => disk_scrubs::apply(tx, time, &op),
+        Some(Command::RecordDamage(op)) => damage::record(tx, time, &op),
+        Some(Command::UpdateDamage(op)) => damage::update(tx, time, &op),
         Some(Command::ConfirmClock(date)) => {
             doubts::follow_clock(tx, time, pb::FollowClock { date, unconfirmed_ns: 0 })
         }
@@ -170,6 +174,7 @@ fn found(tx: &mut Tx<'_>, time: Time, op: &pb::FoundCluster) -> Result<Reply, St
         birthmarks: Vec::new(),
         reigns: Vec::new(),
         went_back_at: 0,
+        targets: Vec::new(),
     };
     tx.put(schema::META, row.encode_to_vec())?;
     Ok(Reply::Hello(hello_of(row)))
@@ -182,8 +187,12 @@ fn raise_level(tx: &mut Tx<'_>, time: Time, op: pb::RaiseLevel) -> Result<Reply,
         if (meta.level + 1..=op.level).contains(&LEVEL_DRIVES) {
             backups::settings::keep_review(tx, time)?;
         }
+        let begins_targets = (meta.level + 1..=op.level).contains(&LEVEL_TARGETS);
         let row = pb::RegistryMetaRow { level: op.level, ..meta };
         tx.put(schema::META, row.encode_to_vec())?;
+        if begins_targets {
+            targets::migrate(tx)?;
+        }
         events::happened(
             tx,
             time,
@@ -216,6 +225,7 @@ fn put_block_services(tx: &mut Tx<'_>, time: Time, op: &pb::PutBlockServices) ->
     validate::block_services(&op.host, &op.address, &op.failure_domain, &op.block_services)?;
     let stores_usage = usage::is_stored(tx)?;
     let stores_devices = drives::are_stored(tx)?;
+    let stores_targets = targets::are_stored(tx)?;
     let mut rows = Vec::with_capacity(op.block_services.len());
     let mut new = 0;
     for report in &op.block_services {
@@ -238,17 +248,28 @@ fn put_block_services(tx: &mut Tx<'_>, time: Time, op: &pb::PutBlockServices) ->
         if stores_devices {
             row.device = report.device;
         }
-        rows.push((id, row));
+        rows.push((report, known, row));
     }
     if new > 0 && schema::count_block_services(tx)? + new > BLOCK_SERVICES_MAX {
         return Err(RegistryError::Malformed.with("the cluster has no room for more block services").into());
     }
     drives::follow_restart(tx, op)?;
-    for (id, mut row) in rows {
+    let mut added = BTreeSet::new();
+    for (report, known, mut row) in rows {
+        let id = BlockServiceId(report.id);
         if row.device == 0 {
             row.device = schema::block_service(tx, id)?.map_or(0, |known| known.device);
         }
+        if stores_targets {
+            evidence::follow(tx, time, op, report, known.as_ref(), &mut row)?;
+            if row.capacity_bytes > 0 && known.is_none_or(|known| known.capacity_bytes == 0) {
+                added.insert(id.0);
+            }
+        }
         tx.put(schema::block_service_key(id), row.encode_to_vec())?;
+    }
+    if !added.is_empty() {
+        targets::follow_addition(tx, &added, op.is_restarted)?;
     }
     if new > 0 {
         let host = if op.host.is_empty() { address::host(&op.address) } else { &op.host };
@@ -471,23 +492,6 @@ pub(crate) fn conflict(message: String) -> pb::Error {
     pb::Error { message, ..RegistryError::Conflict.bare() }
 }
 
-/// RG-2, RG-4.
-fn set_flags(tx: &mut Tx<'_>, op: &pb::SetFlags) -> Result<Reply, Stop> {
-    validate::set_flags(op)?;
-    backups::settings::check_flags(tx, op)?;
-    let mut rows = Vec::with_capacity(op.block_services.len());
-    for id in op.block_services.iter().copied().map(BlockServiceId) {
-        let row = schema::block_service(tx, id)?;
-        let mut row = row.ok_or_else(|| RegistryError::NotFound.with(id))?;
-        row.flags = (row.flags | op.set) & !op.clear;
-        rows.push((id, row));
-    }
-    for (id, row) in rows {
-        tx.put(schema::block_service_key(id), row.encode_to_vec())?;
-    }
-    Ok(Reply::Registered(pb::Registered::default()))
-}
-
 /// RG-2, RG-20.
 fn forget_block_services(tx: &mut Tx<'_>, op: &pb::ForgetBlockServices) -> Result<Reply, Stop> {
     validate::forget_block_services(op)?;
@@ -497,9 +501,12 @@ fn forget_block_services(tx: &mut Tx<'_>, op: &pb::ForgetBlockServices) -> Resul
             return Err(conflict(forgetting::still_in_use(id)).into());
         }
     }
-    for &id in &op.block_services {
-        tx.delete(schema::block_service_key(BlockServiceId(id)))?;
+    let before = targets::stored_hardware(tx)?;
+    for id in op.block_services.iter().copied().map(BlockServiceId) {
+        tx.delete(schema::block_service_key(id))?;
+        damage::forget_disk(tx, id)?;
     }
+    targets::follow_change(tx, before)?;
     Ok(Reply::Registered(pb::Registered::default()))
 }
 

@@ -92,7 +92,11 @@ fn golden_rows() {
     apply(&mut table, 9, Command::DrainHost(pb::DrainHost { host: "b".into(), undo: false }));
     apply(&mut table, 10, groups(vec![founding(255, &[0x21, 0x22])]));
     apply(&mut table, 11, groups(vec![members(257, &[0x33], 4)]));
-    apply(&mut table, 12, Command::SetFlags(pb::SetFlags { block_services: vec![7], set: 2, clear: 0 }));
+    apply(
+        &mut table,
+        12,
+        Command::SetFlags(pb::SetFlags { block_services: vec![7], set: 2, clear: 0, ..Default::default() }),
+    );
     let rows: Vec<String> = table.iter().map(|(key, value)| format!("{} {}", hex(key), hex(value))).collect();
     assert_eq!(
         rows,
@@ -274,9 +278,14 @@ fn a_second_disk_with_one_id_is_refused_with_all_that_came_with_it() {
 fn what_people_set_stays_when_a_disk_moves() {
     let mut table = MemoryTable::default();
     apply(&mut table, 1, put(vec![report(1)]));
-    let set = pb::SetFlags { block_services: vec![1], set: flags::NO_WRITE | flags::NO_READ, clear: 0 };
+    let set = pb::SetFlags {
+        block_services: vec![1],
+        set: flags::NO_WRITE | flags::NO_READ,
+        clear: 0,
+        ..Default::default()
+    };
     assert_eq!(code(&apply(&mut table, 2, Command::SetFlags(set))), 0);
-    let clear = pb::SetFlags { block_services: vec![1], set: 0, clear: flags::NO_READ };
+    let clear = pb::SetFlags { block_services: vec![1], set: 0, clear: flags::NO_READ, ..Default::default() };
     assert_eq!(code(&apply(&mut table, 3, Command::SetFlags(clear))), 0);
     let moved = pb::BlockServiceReport { path: "/new".into(), failure_domain: "own".into(), ..report(1) };
     apply(&mut table, 4, put(vec![moved]));
@@ -292,7 +301,9 @@ fn what_does_not_fit_is_refused_and_nothing_kept() {
         change(&mut report);
         put(vec![report])
     };
-    let flags = |set, clear| Command::SetFlags(pb::SetFlags { block_services: vec![1], set, clear });
+    let flags = |set, clear| {
+        Command::SetFlags(pb::SetFlags { block_services: vec![1], set, clear, ..Default::default() })
+    };
     let at = |host: &str, address: &str| {
         let (host, address) = (host.to_owned(), address.to_owned());
         Command::PutStore(pb::PutStore { id: 1, kind: StoreShard.into(), host, address })
@@ -335,7 +346,8 @@ fn what_does_not_fit_is_refused_and_nothing_kept() {
         assert!(table.is_empty(), "RG-2: {command:?}");
     }
     let mut table = MemoryTable::default();
-    let unknown = Command::SetFlags(pb::SetFlags { block_services: vec![1], set: 1, clear: 0 });
+    let unknown =
+        Command::SetFlags(pb::SetFlags { block_services: vec![1], set: 1, clear: 0, ..Default::default() });
     assert_eq!(code(&apply(&mut table, 1, unknown)), RegistryError::NotFound.code());
     assert_eq!(code(&apply_bytes(&mut table, 1, b"\xff\xff")), RegistryError::Malformed.code());
     assert_eq!(code(&apply_bytes(&mut table, 1, b"")), RegistryError::Malformed.code());

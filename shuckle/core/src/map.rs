@@ -66,10 +66,13 @@ impl Health {
         if knows_drives {
             drives::arrange(&mut block_services, &devices);
         }
+        let pool_of = |id| self.services.get(&BlockServiceId(id)).map_or(0, |heard| heard.report.space_pool);
+        drives::divide_shared_space(&mut block_services, pool_of);
         drives::mark_slow(&mut block_services);
+        let hardware = || Hardware::new(&block_services, meta.losses).with_targets(meta.targets.clone());
         let mut map = pb::ClusterMapReply {
             kept: None,
-            layouts: knows_drives.then(|| Hardware::new(&block_services, meta.losses).layouts()),
+            layouts: knows_drives.then(|| hardware().layouts()),
             spans: (meta.level >= LEVEL_PLACEHOLDERS).then(|| self.spans(&groups, &block_services, now)),
             stores: stores.collect(),
             block_services,
@@ -202,6 +205,7 @@ impl Health {
         if problem.is_empty() && health.is_some_and(|health| health.report.opening) {
             "it is being opened".clone_into(&mut problem);
         }
+        let recorded = row.unlisted_blocks.saturating_add(row.bad_blocks.into());
         pb::BlockServiceInfo {
             id: id.0,
             storage_class: row.storage_class,
@@ -217,7 +221,13 @@ impl Health {
             registered_at: row.registered_at,
             path: row.path,
             io_errors: health.map_or(0, |health| health.report.io_errors),
-            reported_blocks: self.reports.get(&id).map_or(0, Reports::count),
+            reported_blocks: recorded.saturating_add(self.reports.get(&id).map_or(0, Reports::count)),
+            lost_blocks: row.lost_blocks,
+            scrub: row.scrub,
+            was_closed_before_upgrade: row.was_closed_before_upgrade,
+            write_error: health.map(|health| health.report.write_error.clone()).unwrap_or_default(),
+            io_errors_overcome: health.map_or(0, |health| health.report.io_errors_overcome),
+            is_of_up: false,
             problem,
             read_only: health.is_some_and(|health| health.report.read_only),
             dead_bytes: health.map_or(0, |health| health.report.dead_bytes),

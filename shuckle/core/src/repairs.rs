@@ -69,7 +69,9 @@ pub fn lost_spans(map: &pb::ClusterMapReply) -> u64 {
     // A span may be on several disks. The janitors report those that are not on the worst disk in the task about no disk.
     let on_disks = repairs().filter(|task| task.about != 0).map(|task| task.spans_lost).max().unwrap_or(0);
     let elsewhere = repairs().filter(|task| task.about == 0).map(|task| task.spans_lost).max().unwrap_or(0);
-    on_disks.saturating_add(elsewhere)
+    // A janitor that has just started knows nothing yet. The blocks of one disk are all of different spans.
+    let recorded = map.block_services.iter().map(|info| info.lost_blocks).max().unwrap_or(0);
+    on_disks.saturating_add(elsewhere).max(recorded.into())
 }
 
 /// What the janitor reports about collection as a whole.

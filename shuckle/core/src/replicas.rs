@@ -58,7 +58,11 @@ fn checked(view: &dyn Table, op: pb::RaiseReplicas) -> Result<pb::RegistryMetaRo
 }
 
 pub(crate) fn raise(tx: &mut Tx<'_>, op: pb::RaiseReplicas) -> Result<Reply, Stop> {
-    let meta = checked(tx, op)?;
+    let mut meta = checked(tx, op)?;
+    // An admin who asks for more replicas wants to survive the loss of a host.
+    if op.replicas > meta.replicas {
+        meta.targets.iter_mut().for_each(|target| target.ignores_domains = false);
+    }
     let row = pb::RegistryMetaRow { replicas: op.replicas, replicas_at_first: at_first(&meta), ..meta };
     tx.put(schema::META, row.encode_to_vec())?;
     Ok(Reply::Registered(pb::Registered::default()))

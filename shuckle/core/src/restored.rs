@@ -164,6 +164,7 @@ fn carried_over(kind: RowKind, value: &Bytes, cut: Time) -> Result<Option<Bytes>
         | RowKind::AuditOfGrants
         | RowKind::AuditOfLinks
         | RowKind::BlockService
+        | RowKind::Damage
         | RowKind::Job
         | RowKind::Handover => value.clone(),
         // These are made again.

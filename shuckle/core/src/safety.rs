@@ -224,8 +224,8 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
     // A host takes at most so many failure domains with it.
     let most = domains_of.values().map(BTreeSet::len).max().unwrap_or(1) as u32;
     // A reported block may belong to any span, and so may a whole disk.
-    let is_missing = |disk: &&pb::BlockServiceInfo| !flags::readable(disk.flags) || disk.reported_blocks > 0;
-    let (missing, present): (Vec<&pb::BlockServiceInfo>, Vec<_>) = used().partition(is_missing);
+    let (missing, present): (Vec<&pb::BlockServiceInfo>, Vec<_>) =
+        used().partition(|disk| disk.may_lack_blocks());
     let left: Vec<pb::Shape> = shapes(map).map(|(shape, _)| without(shape, &missing)).collect();
     let metadata_hosts = metadata_hosts(map);
     let buckets = map

@@ -6,6 +6,7 @@
 //! | `C` | [`pb::BackupSettings`] |
 //! | `P` directory (u64, big endian) name | [`pb::Pin`]: a snapshot |
 //! | `B` block service id (u64, big endian) | [`pb::BlockServiceRow`] |
+//! | `X` block service id, block id (both u64, big endian) | [`pb::DamageRow`] |
 //! | `G` group (u16, big endian) | [`pb::GroupRow`]: who replicates it, and who is to |
 //! | `E` export id (u64, big endian) | [`pb::Export`] |
 //! | `J` job id (u64, big endian) | [`pb::Job`] |
@@ -81,6 +82,7 @@ row_kinds! {
     User: USERS = b'U',
     Event: EVENTS = b'V',
     UserGroup: USER_GROUPS = b'W',
+    Damage: DAMAGE = b'X',
 }
 
 /// The kind of store that holds replicas of the group; `None` if there is no such group.

@@ -79,6 +79,7 @@ pub fn is_write(op: &Op) -> bool {
         | Op::RenewUser(_)
         | Op::RaiseReplicas(_)
         | Op::SetLosses(_)
+        | Op::ScrubDisks(_)
         | Op::SetUser(_)
         | Op::ChangeUserGroup(_)
         | Op::AddShareLink(_)

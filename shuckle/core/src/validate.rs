@@ -223,10 +223,15 @@ fn span_counts(counts: &pb::SpanCounts) -> Check {
     }
 }
 
-pub fn set_flags(op: &pb::SetFlags) -> Check {
-    if op.block_services.is_empty() || op.block_services.len() > SET_FLAGS_MAX {
+pub(crate) fn disk_count(ids: &[u64]) -> Check {
+    if ids.is_empty() || ids.len() > SET_FLAGS_MAX {
         return Err(malformed("how many block services"));
     }
+    Ok(())
+}
+
+pub fn set_flags(op: &pb::SetFlags) -> Check {
+    disk_count(&op.block_services)?;
     if (op.set | op.clear) & !flags::SETTABLE != 0 {
         return Err(malformed("only NO_READ, NO_WRITE and DECOMMISSIONED can be set or cleared"));
     }
@@ -237,10 +242,7 @@ pub fn set_flags(op: &pb::SetFlags) -> Check {
 }
 
 pub fn forget_block_services(op: &pb::ForgetBlockServices) -> Check {
-    if op.block_services.is_empty() || op.block_services.len() > SET_FLAGS_MAX {
-        return Err(malformed("how many block services"));
-    }
-    Ok(())
+    disk_count(&op.block_services)
 }
 
 pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
@@ -426,4 +428,9 @@ pub fn reported_blocks(op: &pb::ReportBlocks) -> Check {
         }
     }
     Ok(())
+}
+
+/// Only the leader checks this, because replicas of earlier releases ignore the text.
+pub(crate) fn write_error(report: &pb::BlockServiceReport) -> Check {
+    text("error of a write", &report.write_error, TASK_STATE_BYTES_MAX)
 }

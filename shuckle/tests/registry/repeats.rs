@@ -68,7 +68,8 @@ fn link(now: u64) -> Vec<Op> {
 /// Each write is followed by one that undoes it, or after which it would have another result.
 fn writes(now: u64) -> Vec<Op> {
     let directory = InodeId::ROOT.0;
-    let flags = |set, clear| Op::SetFlags(pb::SetFlags { block_services: vec![1], set, clear });
+    let flags =
+        |set, clear| Op::SetFlags(pb::SetFlags { block_services: vec![1], set, clear, ..Default::default() });
     let replicas =
         |store| Op::SetReplicas(pb::SetReplicas { group: 0, wanted: vec![store], preferred: 0, force: true });
     let drain = |undo| Op::DrainHost(pb::DrainHost { host: "solo".to_owned(), undo });
@@ -138,6 +139,7 @@ fn writes(now: u64) -> Vec<Op> {
         })],
         vec![renew(b"third"), renew(b"fourth")],
         vec![Op::SetLosses(pb::SetLosses { losses: Some(1) })],
+        vec![Op::ScrubDisks(pb::ScrubDisks { block_services: vec![1], progress: None })],
         vec![Op::RaiseReplicas(pb::RaiseReplicas { replicas: 1 })],
         vec![Op::ChangeBackups(pb::ChangeBackups { change: Some(pb::change_backups::Change::Ask(true)) })],
         vec![Op::Close(pb::Close {})],
@@ -150,7 +152,7 @@ fn writes(now: u64) -> Vec<Op> {
     .concat()
 }
 
-/// Two shard stores, a disk that works, and one that may be forgotten.
+/// Two shard stores, two disks that work, and one that may be forgotten.
 async fn prepare(registry: &Registry) {
     register(registry, store(11, StoreShard, "a", 0..0)).await;
     eventually("the shards are founded", async || registry.map(false).await.unwrap().groups.len() > 256)
@@ -159,12 +161,20 @@ async fn prepare(registry: &Registry) {
     register(registry, store(12, StoreShard, "b", 0..0)).await;
     let beat = |problem: &str| {
         let second = pb::BlockServiceReport { problem: problem.to_owned(), ..disk(2, 2) };
-        disks(vec![disk(1, 1), second])
+        disks(vec![disk(1, 1), second, disk(3, 3)])
     };
     register(registry, beat("")).await;
     register(registry, beat("gone")).await;
-    register(registry, Op::SetFlags(pb::SetFlags { block_services: vec![2], set: DECOMMISSIONED, clear: 0 }))
-        .await;
+    register(
+        registry,
+        Op::SetFlags(pb::SetFlags {
+            block_services: vec![2],
+            set: DECOMMISSIONED,
+            clear: 0,
+            ..Default::default()
+        }),
+    )
+    .await;
     let empty = pb::JanitorTask {
         kind: JanitorTaskRepair.into(),
         about: 2,

@@ -74,7 +74,7 @@ async fn three_found_one_cluster_and_bear_the_loss_of_one() {
     assert!(shuckles.iter().all(|shuckle| shuckle.service.cluster() == cluster), "SU-4");
 
     register(&registry, disks(vec![disk(1, 1), disk(2, 2)])).await;
-    let set = pb::SetFlags { block_services: vec![2], set: flags::NO_WRITE, clear: 0 };
+    let set = pb::SetFlags { block_services: vec![2], set: flags::NO_WRITE, clear: 0, ..Default::default() };
     registry.call(pb::registry_request::Op::SetFlags(set)).await.unwrap();
     for (host, shuckle) in shuckles.iter().enumerate() {
         // Leadership may move between two questions.

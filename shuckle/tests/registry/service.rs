@@ -65,7 +65,12 @@ async fn a_cluster_is_founded_registered_and_found_again() {
     let keys = registry.map(true).await.unwrap();
     assert_eq!(keys.block_services[1].key, vec![2; 32]);
 
-    let set = Op::SetFlags(pb::SetFlags { block_services: vec![2], set: flags::NO_WRITE, clear: 0 });
+    let set = Op::SetFlags(pb::SetFlags {
+        block_services: vec![2],
+        set: flags::NO_WRITE,
+        clear: 0,
+        ..Default::default()
+    });
     registry.call(set).await.unwrap();
     shuckle.stop().await;
 
@@ -111,7 +116,12 @@ async fn what_is_not_allowed_is_refused() {
     assert_eq!(refused(&registry, store(11, StoreShard, "other", 0..0)).await, RegistryError::MayStillRun);
     assert_eq!(refused(&registry, store(11, StoreCrossdir, "host", 0..0)).await, RegistryError::Conflict);
     assert_eq!(refused(&registry, shards(256..257)).await, RegistryError::Malformed);
-    let unknown = Op::SetFlags(pb::SetFlags { block_services: vec![99], set: flags::NO_READ, clear: 0 });
+    let unknown = Op::SetFlags(pb::SetFlags {
+        block_services: vec![99],
+        set: flags::NO_READ,
+        clear: 0,
+        ..Default::default()
+    });
     assert_eq!(refused(&registry, unknown).await, RegistryError::NotFound);
 
     // Headers that no honest client sends.

@@ -109,7 +109,7 @@ fn layouts() -> pb::Layouts {
     let flash = pb::UsualLayouts { small: layout(CLASS_FLASH, 1), large: layout(CLASS_FLASH, 1), disks: 3 };
     let hdd = pb::UsualLayouts { small: layout(CLASS_HDD, 1), large: layout(CLASS_HDD, 4), disks: 6 };
     let any_class = Some(pb::UsualLayouts { small: flash.small, ..hdd });
-    pb::Layouts { losses: None, any_class, classes: vec![flash, hdd] }
+    pb::Layouts { losses: None, any_class, classes: vec![flash, hdd], targets: Vec::new() }
 }
 
 fn texts() -> Vec<Vec<u8>> {

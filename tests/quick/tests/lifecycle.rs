@@ -138,8 +138,8 @@ fn a_newer_format() {
         let file = data.join(part).join("FORMAT");
         let format = fs::read_to_string(&file).unwrap();
         // Earlier versions refuse it as this one refuses the next: they would ignore a part of what is in the rows.
-        assert!(format.starts_with("eggsfs 6\n"), "{part}: {format}");
-        fs::write(&file, format.replacen("eggsfs 6", "eggsfs 7", 1)).unwrap();
+        assert!(format.starts_with("eggsfs 7\n"), "{part}: {format}");
+        fs::write(&file, format.replacen("eggsfs 7", "eggsfs 8", 1)).unwrap();
         let before = without_locks(&data);
         up(&data, &[]).refused(&[part, "format", "newer"]);
         assert_same(Some(&before), Some(&without_locks(&data)), "refused");

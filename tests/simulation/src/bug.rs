@@ -368,6 +368,8 @@ bugs! {
     RefitForgetsBlocks = "refit-forgets-blocks", caught by Blocks, seed 1 of Drives;
     /// One of its new blocks is listed with them.
     RefitErasesNew = "refit-erases-new", caught by Blocks, seed 1 of Drives;
+    /// The gate lets the janitor forget garbage on a disk that works, and not erase it.
+    GateForgetsGarbage = "gate-forgets-garbage", caught by Repair, seed 1 of Drives;
     /// A span is exact once it was refitted, so it does not get its parity back.
     RefitMakesExact = "refit-makes-exact", caught by Fitted, seed 1 of Drives;
     /// A cluster in doubt thins its backups.
@@ -515,7 +517,7 @@ fn as_old_program<T: Table + ?Sized>(
 }
 
 /// Placeholders came with 0.3.0. To 0.1.0, `SetLevel` and what came with level 2 are operations without a meaning. The holders of
-/// files and the collection of attributes came with 0.4.0. Fitted spans came with 0.5.0.
+/// files and the collection of attributes came with 0.4.0. Fitted spans came with 0.5.0. Level 6 adds nothing to shards.
 fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {

@@ -4,9 +4,9 @@
 //! `bug::as_old_program`. Registries, coordinators, block services and clients always run today's version. The tests in
 //! `tests/system/tests/upgrade` run the real programs of each release.
 
-use eggs_proto::limits::{LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL, LEVEL_DRIVES, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TARGETS};
 
-const _: () = assert!(LEVEL == LEVEL_DRIVES, "`bug::as_known_at` must remove what the new level adds");
+const _: () = assert!(LEVEL == LEVEL_TARGETS, "`bug::as_known_at` must remove what the new level adds");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Release {

@@ -129,6 +129,9 @@ impl Df {
             if let Some(redundancy) = eggs_report::redundancy(&map) {
                 out.line(format_args!("redundancy:    {redundancy}"))?;
             }
+            if let Some(offer) = eggs_report::offered_redundancy(&map) {
+                out.line(format_args!("possible:      {offer}"))?;
+            }
             if let Some(can_store) = can_store {
                 out.line(format_args!("can store:     {}", can_store.text))?;
             }

@@ -2,14 +2,13 @@
 
 use clap::{Args, Subcommand};
 use eggs_proto::hardware::LOSSES_MAX;
-use eggs_proto::{flags, pb};
-use eggs_report::{disks, heard_map, redundancy, stranded_files};
-use eggs_trees::policy::shortages;
+use eggs_proto::{flags, pb, policy};
+use eggs_report::{FlagChange, disks, heard_map, offered_redundancy, redundancy, risk_of_losses};
 
 use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::complain;
+use crate::prompt::accept_risks;
 use crate::tables::{self, disk_table, sort_disks};
 
 /// List, add, replace, drain and remove disks
@@ -77,16 +76,13 @@ enum DiskCommand {
     },
     /// Remove disks that are permanently lost or cannot be trusted: their blocks are rebuilt on others
     ///
-    /// The janitor does this by itself for a disk that was down for --lost-after, unless too many are down. These disks
-    /// are not read any more, so use `disk drain` for a disk that works. Example: eggsctl disk remove
+    /// The janitor rebuilds the blocks of a disk that was down for --lost-after by itself, but uses that disk again if it returns. A removed
+    /// disk no longer counts for the redundancy, and is not read any more, so use `disk drain` for a disk that works. Example: eggsctl disk remove
     /// 0x00c0ffee00c0ffee --wait
     #[command(visible_aliases = ["rm", "decommission"])]
     Remove {
         #[command(flatten)]
         chosen: Chosen,
-        /// Also remove disks that can be read, or several at once
-        #[arg(short, long)]
-        yes: bool,
         /// Wait until all of their blocks are rebuilt, indefinitely unless --timeout is given
         #[arg(long)]
         wait: bool,
@@ -103,9 +99,12 @@ enum DiskCommand {
     /// It holds for all files without a policy `span`. They get more parity by themselves, but less only by `eggsctl restripe`. Example:
     /// eggsctl disk set-losses 1
     SetLosses {
-        /// 0 to 8, or auto: one of two or three drives, and two of more
+        /// 0 to 8, or auto for the default of the present drives: one of two or three, and two of more
         #[arg(value_name = "N", value_parser = losses)]
         losses: Losses,
+        /// Do not ask if files would survive less, or take more space
+        #[arg(short, long)]
+        yes: bool,
         #[command(flatten)]
         secret: SecretArgs,
     },
@@ -133,13 +132,16 @@ struct Chosen {
     /// All disks of this host
     #[arg(long, value_name = "HOST")]
     host: Option<String>,
+    /// Do not ask if files would survive less. With `remove`, also remove disks that can be read, or several at once
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     json: JsonFlag,
     #[command(flatten)]
     secret: SecretArgs,
 }
 
-/// `None`: it follows the number of drives.
+/// `None`: the default for the present drives.
 #[derive(Debug, Clone, Copy)]
 struct Losses(Option<u32>);
 
@@ -190,13 +192,15 @@ impl Disk {
                 let ids = chosen.change(context, flags::DECOMMISSIONED, 0, false).await?;
                 until_empty(context, &ids, wait).await
             }
-            DiskCommand::Remove { chosen, yes, wait } => {
-                let ids = chosen.change(context, flags::DECOMMISSIONED | flags::NO_READ, 0, !yes).await?;
+            DiskCommand::Remove { chosen, wait } => {
+                let ids =
+                    chosen.change(context, flags::DECOMMISSIONED | flags::NO_READ, 0, !chosen.yes).await?;
                 until_empty(context, &ids, wait).await
             }
             DiskCommand::Forget(chosen) => chosen.forget(context).await,
-            DiskCommand::SetLosses { losses, secret } => {
+            DiskCommand::SetLosses { losses, yes, secret } => {
                 let client = context.admin(&secret).await?;
+                accept_risks(risk_of_losses(&heard_map(client).await?, losses.0).as_slice(), yes).await?;
                 client.set_losses(losses.0).await?;
                 redundancy(&heard_map(client).await?).map_or(Ok(()), |text| context.out.line(text))
             }
@@ -215,10 +219,6 @@ impl Disk {
     }
 }
 
-fn usual_parity(map: &pb::ClusterMapReply) -> Option<u32> {
-    Some(map.layouts.as_ref()?.any_class?.large?.parity)
-}
-
 impl Chosen {
     /// Sets and clears flags, and returns the ids of the disks. `is_careful`: refuses if removing them may lose files.
     async fn change(&self, context: &Context, set: u32, clear: u32, is_careful: bool) -> Outcome<Vec<u64>> {
@@ -228,33 +228,31 @@ impl Chosen {
         if is_careful {
             disks::check_removal(&map, &ids)?;
         }
-        let parity_before = usual_parity(&map);
+        self.accept(&map, &ids, set, clear).await?;
         client.set_flags(&ids, set, clear).await?;
-        let map = client.cluster_map().await?;
-        let takes_away = set & (flags::DECOMMISSIONED | flags::NO_WRITE) != 0;
-        let warnings = match client.policies("/").await {
-            Ok(policies) if takes_away => shortages(&policies.effective, &map.block_services),
-            _ => Vec::new(),
-        };
-        let mut warnings = Vec::from_iter(warnings.iter().map(ToString::to_string));
-        if set & flags::DECOMMISSIONED != 0 && warnings.is_empty() {
-            let mut leaving = map.block_services.iter().filter(|disk| ids.contains(&disk.id));
-            warnings.extend(leaving.find_map(|disk| stranded_files(&map, disk)));
-            let weaker = redundancy(&map).filter(|_| usual_parity(&map) < parity_before);
-            warnings.extend(weaker.map(|text| format!("this leaves {text}")));
-        }
-        print(context, map, &ids, self.json.json)?;
+        print(context, client.cluster_map().await?, &ids, self.json.json)?;
         context.out.flush()?;
-        for warning in warnings {
-            complain(&format!("warning: {warning}"));
-        }
         Ok(ids)
+    }
+
+    async fn accept(&self, map: &pb::ClusterMapReply, ids: &[u64], set: u32, clear: u32) -> Outcome {
+        let change = FlagChange::of(map, &policy::of_root(map), ids, set, clear);
+        match &change.refusal {
+            Some(why) => Err(Failure::refused("", why)),
+            None => accept_risks(&change.risks(), self.yes || self.json.json).await,
+        }
     }
 
     async fn forget(&self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let map = heard_map(client).await?;
         let ids = self.ids(&map)?;
+        // A disk that was written off counts for the target until it is forgotten.
+        let is_written_off =
+            |disk: &pb::BlockServiceInfo| ids.contains(&disk.id) && flags::is_written_off(disk.flags);
+        if map.block_services.iter().any(is_written_off) {
+            self.accept(&map, &ids, flags::DECOMMISSIONED, 0).await?;
+        }
         client.forget_block_services(&ids).await?;
         if self.json.json { print(context, map, &ids, true) } else { Ok(()) }
     }
@@ -273,8 +271,11 @@ async fn change(context: &Context, change: eggs_setup::DiskChange, dry_run: bool
     if dry_run {
         return context.out.line(change.plan()?);
     }
+    let client = change.client().clone();
     let new = tables::setup(context).change_disks(change).await?;
-    context.out.line(disk_table(&new))
+    context.out.line(disk_table(&new))?;
+    let offer = offered_redundancy(&client.cluster_map().await?);
+    offer.map_or(Ok(()), |offer| context.out.line(offer))
 }
 
 async fn until_empty(context: &Context, ids: &[u64], wait: bool) -> Outcome {

@@ -1,22 +1,31 @@
-//! `scrub`: shows when everything was checked last.
+//! `scrub`: shows when everything was checked last, and starts the check of single disks.
 
 use clap::Args;
 use eggs_proto::pb;
-use eggs_report::heard_map;
+use eggs_report::{Disk, disks, heard_map, scrub_progress};
 use pb::JanitorTaskKind::JanitorTaskScrub;
 use serde::Serialize;
 
-use crate::args::JsonFlag;
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::count;
+use crate::tables;
 
-/// Show the progress and the findings of scrub, the regular check of all files
+/// Show the progress of scrub, the regular check of all files, or check some disks now
 ///
 /// The janitor checks every block of every file once per --scrub-period, which is 30 days by default, and repairs bad
-/// ones. Example: eggsctl scrub
+/// ones. With disks, it checks all of their blocks now; that needs an admin. Example: eggsctl scrub; eggsctl scrub /disks/1 --wait
 #[derive(Debug, Args)]
 pub struct Scrub {
+    /// Disks to check now, by the id that `eggsctl disk ls` prints, by HOST:/PATH, or by the directory if only one disk has it
+    #[arg(value_name = "DISK")]
+    disks: Vec<String>,
+    /// Wait until they are checked, indefinitely unless --timeout is given
+    #[arg(long, requires = "disks")]
+    wait: bool,
+    #[command(flatten)]
+    secret: SecretArgs,
     #[command(flatten)]
     json: JsonFlag,
 }
@@ -32,15 +41,33 @@ struct JsonScrub {
     state: String,
     /// Bad blocks that readers or scrub have found and that are not repaired yet.
     bad_blocks: u64,
+    /// The disks that have a scrub of their own.
+    disks: Vec<Disk>,
 }
 
 impl Scrub {
     pub async fn run(self, context: &Context) -> Outcome {
-        let map = heard_map(context.client().await?).await?;
-        let Some(janitor) = map.janitor.filter(|janitor| janitor.alive) else {
+        let client =
+            if self.disks.is_empty() { context.client().await? } else { context.admin(&self.secret).await? };
+        let mut map = heard_map(client).await?;
+        if !map.janitor.as_ref().is_some_and(|janitor| janitor.alive) {
             return Err(Failure::refused("", "no janitor is alive: nothing is checked (start eggs-janitor)"));
-        };
-        let task = janitor.tasks.into_iter().find(|task| task.kind() == JanitorTaskScrub).unwrap_or_default();
+        }
+        let ids = self.disks.iter().map(|typed| disks::find(&map, typed)).collect::<Result<Vec<_>, _>>()?;
+        if !ids.is_empty() {
+            client.scrub_disks(&ids).await?;
+            if self.wait {
+                tables::wait(context, client).until_scrubbed(&ids).await?;
+            }
+            map = client.cluster_map().await?;
+        }
+        self.print(context, &map, &ids)
+    }
+
+    /// `started`: the disks whose scrub this command has started.
+    fn print(&self, context: &Context, map: &pb::ClusterMapReply, started: &[u64]) -> Outcome {
+        let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
+        let task = tasks.find(|task| task.kind() == JanitorTaskScrub).cloned().unwrap_or_default();
         let bad_blocks = map.block_services.iter().map(|info| info.reported_blocks).sum::<u64>();
         let state = if task.state.is_empty() { "no round has begun yet".to_owned() } else { task.state };
         if self.json.json {
@@ -51,10 +78,20 @@ impl Scrub {
                 bytes_per_second: task.bytes_per_second,
                 state,
                 bad_blocks,
+                disks: Disk::all(map).into_iter().filter(|disk| disk.scrub.is_some()).collect(),
             })
         } else {
+            if started.is_empty() {
+                context.out.line(state)?;
+            }
+            for disk in &map.block_services {
+                let done = started.contains(&disk.id).then(|| "all blocks are checked".to_owned());
+                if let Some(progress) = scrub_progress(disk).or(done) {
+                    context.out.line(format_args!("{}: {progress}", disk.path))?;
+                }
+            }
             let bad = count(bad_blocks, "bad block waits", "bad blocks wait");
-            context.out.line(format_args!("{state}\n{bad} for repair"))
+            context.out.line(format_args!("{bad} for repair"))
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use eggs_proto::limits::SHARDS;
 use eggs_proto::policy::class_name;
 use eggs_proto::{BlockServiceId, flags, pb};
 use eggs_shuckle_core::away;
@@ -67,6 +68,10 @@ pub struct Disk {
     /// The space of erased blocks that is not free yet.
     pub dead_bytes: u64,
     pub problem: String,
+    /// Why its last write has failed, until a trial write succeeds.
+    pub write_error: Option<String>,
+    /// The progress of a scrub of this disk, in words.
+    pub scrub: Option<String>,
     /// Of a disk that is down: when its repair begins, or why it does not.
     pub repair: Option<String>,
     /// The same as a time. Null if the janitor will not begin by itself, or has not reported.
@@ -113,6 +118,8 @@ impl Disk {
             read_only: disk.read_only,
             dead_bytes: disk.dead_bytes,
             problem: disk.problem.clone(),
+            write_error: Some(disk.write_error.clone()).filter(|error| !error.is_empty()),
+            scrub: scrub_progress(disk),
             repair: away::outlook(map, &[disk]),
             repair_in_seconds: disk
                 .repair
@@ -151,13 +158,28 @@ fn disk_state(disk: &pb::BlockServiceInfo) -> DiskState {
         DiskState::Lost
     } else if disk.flags & flags::STALE != 0 {
         DiskState::Stale
-    } else if disk.io_errors > 0 || disk.reported_blocks > 0 || !disk.problem.is_empty() {
+    } else if disk.open_errors() > 0
+        || disk.is_unverified()
+        || disk.reported_blocks > 0
+        || !disk.problem.is_empty()
+    {
         DiskState::Failing
     } else if disk.flags & flags::SETTABLE != 0 || disk.read_only {
         DiskState::Restricted
     } else {
         DiskState::Ok
     }
+}
+
+/// For people: how far the scrub of a single disk is. `None` if it has none.
+pub fn scrub_progress(disk: &pb::BlockServiceInfo) -> Option<String> {
+    let scrub = disk.scrub?;
+    let step = match scrub.is_checked() {
+        false => format!("{} of {SHARDS} shards are checked", scrub.shards_checked),
+        true => format!("checked; unneeded blocks are erased for {} of {SHARDS} shards", scrub.shards_swept),
+    };
+    let waits = if flags::readable(disk.flags) { "" } else { "; waiting for the disk" };
+    Some(format!("{step}{waits}"))
 }
 
 fn drain_progress(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> String {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use eggs_proto::hardware::{Hardware, Shortage, Storable};
 use eggs_proto::policy::{self, layout_name};
 use eggs_proto::{flags, pb, text};
+use eggs_shuckle_core::targets::{self, ACCEPT_OFFER};
 use serde::Serialize;
 
 /// The room for large files by the policies of `/`. Sizes are as files are read, without redundancy.
@@ -44,8 +45,14 @@ impl CanStore {
 /// For people: how large files without a policy `span` are stored while no drive is away. `None` without disks, and until all hosts are upgraded.
 pub fn redundancy(map: &pb::ClusterMapReply) -> Option<String> {
     let layouts = map.layouts.as_ref()?;
-    let pb::SpanLayout { data, parity, .. } = layouts.any_class?.large?;
-    let hardware = Hardware::of(map);
+    // The map has the layouts for the drives that are left after a write-off, and this is about the target.
+    let mut intended = pb::ClusterMapReply { layouts: map.layouts.clone(), ..Default::default() };
+    intended.block_services.clone_from(&map.block_services);
+    for disk in intended.block_services.iter_mut().filter(|disk| flags::is_written_off(disk.flags)) {
+        disk.flags &= !(flags::DECOMMISSIONED | flags::WRITTEN_OFF);
+    }
+    let hardware = Hardware::of(&intended);
+    let pb::SpanLayout { data, parity, .. } = hardware.layouts().any_class?.large?;
     let drives = hardware.drives(hardware.default_pool());
     let stored = match parity {
         0 => "files have one copy".to_owned(),
@@ -57,6 +64,12 @@ pub fn redundancy(map: &pb::ClusterMapReply) -> Option<String> {
     let is_all_known = map.block_services.iter().all(|disk| disk.device != 0 || flags::is_bucket(disk.flags));
     let several = if devices.len() == 1 && is_all_known { "directories on one device" } else { "drives" };
     Some(format!("{}: by default, {stored}{chosen}", text::count(drives.into(), "drive", several)))
+}
+
+/// For people: the additional redundancy that the drives would allow, its cost, and the command that adds it.
+pub fn offered_redundancy(map: &pb::ClusterMapReply) -> Option<String> {
+    let effect = targets::offer(map)?;
+    Some(format!("`{ACCEPT_OFFER}` lets files survive the loss of {}; {}", effect.survived(), effect.cost()))
 }
 
 /// A sentence if too few disks are left for the exact spans on one that is being emptied.

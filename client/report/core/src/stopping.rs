@@ -227,7 +227,7 @@ fn without_blocks(
     let is_own = |domain: &str| disks.iter().any(|disk| is_on(disk, host) && disk.failure_domain == domain);
     let is_needed =
         safety.needed.iter().any(|(domain, _)| is_own(domain)) || safety::awaiting_parity(map) > 0;
-    disks.retain(|disk| !is_on(disk, host) && (!flags::readable(disk.flags) || disk.reported_blocks > 0));
+    disks.retain(|disk| !is_on(disk, host) && disk.may_lack_blocks());
     let exposure = exposure(map, &safety).filter(|obstacle| is_needed || obstacle.is_uncertainty());
     missing(map, &disks).or(exposure)
 }

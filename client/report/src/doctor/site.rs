@@ -152,8 +152,10 @@ mod tests {
             assert!(advice(Site::OneProcess, &map).contains(words), "{words}");
             assert!(!advice(Site::Pods, &map).contains(words), "{words}");
         }
-        assert!(advice(Site::Usual, &map).contains("eggs-blockd"));
-        assert!(!advice(Site::OneProcess, &map).contains("eggs-blockd"));
+        let mut silent = map.clone();
+        silent.block_services[0].flags = flags::STALE;
+        assert!(advice(Site::Usual, &silent).contains("eggs-blockd"));
+        assert!(!advice(Site::OneProcess, &silent).contains("eggs-blockd"));
         let in_containers = advice(Site::Containers, &map);
         assert!(in_containers.contains("after both of these:\n  eggsctl disk remove --yes --wait 0x"));
         assert!(!in_containers.contains("--host b"));

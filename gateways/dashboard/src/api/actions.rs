@@ -1,15 +1,13 @@
 //! Draining and removing hosts and disks. Each action says its effect first, which it finds by changing a
 //! copy of the map.
 
-use std::collections::BTreeSet;
-
 use axum::Json;
 use axum::routing::{get, post};
 use eggs_proto::access::Role;
-use eggs_proto::hardware::{Hardware, Pool};
+use eggs_proto::hardware::Pool;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::{BlockServiceId, flags, policy};
-use eggs_report::{LeftOnHost, disks, drain_host};
+use eggs_report::{FlagChange, LeftOnHost, disks, drain_host};
 use eggs_shuckle_core::away::{host, place};
 use eggs_shuckle_core::repairs::{Emptying, bytes, count, emptying};
 use eggs_shuckle_core::safety::Safety;
@@ -118,15 +116,16 @@ fn effect(
     policies: &Policies,
     Action { action: verb, target }: &Action,
 ) -> Result<Effect> {
-    let mut after = map.clone();
     let (set, clear) = verb.flags();
     let is_of_host = matches!(verb, Verb::DrainHost | Verb::UndrainHost);
-    let id = if is_of_host { None } else { Some(disk(map, target)?.id) };
-    for info in &mut after.block_services {
-        if id.map_or_else(|| disks::is_on(info, target), |id| info.id == id) {
-            info.flags = info.flags & !clear | set;
-        }
-    }
+    let ids = match is_of_host {
+        true => disks::on_host(map, target).unwrap_or_default(),
+        false => vec![disk(map, target)?.id],
+    };
+    // A disk that was written off counts for the target until it is forgotten.
+    let leaves = if *verb == Verb::ForgetDisk { flags::DECOMMISSIONED } else { set };
+    let FlagChange { mut after, refusal, lost_protection, .. } =
+        FlagChange::of(map, policies, &ids, leaves, clear);
     let mut effect = match is_of_host {
         true => of_host(&mut after, target, *verb == Verb::DrainHost)?,
         false => of_disk(map, &after, disk(map, target)?, *verb),
@@ -141,8 +140,9 @@ fn effect(
             effect.warn(&words);
         }
     }
-    match (*verb, lost_protection(map, &after, policies, *verb)) {
-        (Verb::DrainDisk | Verb::DrainHost, Some(words)) => effect.warn(&words),
+    effect.refusal = effect.refusal.or(refusal);
+    match (*verb, lost_protection) {
+        (Verb::DrainDisk | Verb::DrainHost | Verb::ForgetDisk, Some(words)) => effect.warn(&words),
         // The disk is lost already, or its removal has a warning of its own.
         (Verb::RemoveDisk, Some(words)) => effect.effects.push(words),
         _ => {}
@@ -170,42 +170,6 @@ fn has_room(after: &ClusterMapReply, policies: &Policies, disk: &BlockServiceInf
     let class = disk.storage_class;
     let pool = policy::fitting(policies).map_or(Pool::Class(class), |fitting| Pool::of(fitting.fit(), class));
     writable(after, pool).map(|info| info.available_bytes).fold(0, u64::saturating_add) >= disk.used_bytes
-}
-
-/// A sentence if the fitted layouts of `/` survive less after the action.
-fn lost_protection(
-    map: &ClusterMapReply,
-    after: &ClusterMapReply,
-    policies: &Policies,
-    verb: Verb,
-) -> Option<String> {
-    let fitting = policy::fitting(policies)?;
-    let (_, usual) = policy::longest_span(policies)?;
-    let pool = Pool::of(fitting.fit(), usual.storage_class);
-    // The disks of a drained host keep their blocks, so only new files are affected.
-    let keeps_blocks = verb == Verb::DrainHost;
-    let [old, new] = [map, after].map(Hardware::of).map(|hardware| match keeps_blocks {
-        true => hardware.protection(pool, 0),
-        false => hardware.goal(pool),
-    });
-    let parity = new.parity.max(fitting.parity_min);
-    let drives = count(parity.into(), "drive", "drives");
-    let outcome = match (parity < old.parity, old.survives_domain && !new.survives_domain) {
-        (true, _) if parity == 0 => "have only one copy".to_owned(),
-        (true, true) => format!("survive the loss of only {drives}, and maybe not that of a failure domain"),
-        (true, false) => format!("survive the loss of only {drives}"),
-        (false, true) if has_shared_domain(after, pool) => {
-            "may not survive the loss of a failure domain".to_owned()
-        }
-        (false, _) => return None,
-    };
-    Some(format!("Afterwards, {} {outcome}.", if keeps_blocks { "new files" } else { "files" }))
-}
-
-/// Whether a failure domain has several drives. Otherwise the loss of a domain is only that of a drive.
-fn has_shared_domain(map: &ClusterMapReply, pool: Pool) -> bool {
-    let domains = BTreeSet::from_iter(writable(map, pool).map(|info| &info.failure_domain));
-    domains.len() < BTreeSet::from_iter(writable(map, pool).map(BlockServiceInfo::drive)).len()
 }
 
 impl Effect {
@@ -325,6 +289,7 @@ fn refusal(map: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> Option
 
 #[cfg(test)]
 mod tests {
+    use eggs_proto::hardware::Hardware;
     use eggs_proto::pb;
     use eggs_proto::policy::defaults;
     use eggs_report_fixture::map;

@@ -224,7 +224,7 @@ pub(super) fn unreadable(map: &ClusterMapReply) -> impl Iterator<Item = &BlockSe
 
 /// Whether blocks that files need cannot be read now.
 fn lacks_blocks(map: &ClusterMapReply) -> bool {
-    needed(map).any(|info| !flags::readable(info.flags) || info.reported_blocks > 0)
+    needed(map).any(BlockServiceInfo::may_lack_blocks)
 }
 
 fn sentence(words: &str) -> String {

@@ -608,7 +608,12 @@ fn reads() -> impl Strategy<Value = Read> {
                 .then_some(pb::GarbageHorizon { disks: after_file, buckets: limit.into() }),
         })),
         (times(), ids(), numbers()).prop_map(|(block_service, after_file, limit)| {
-            Read::ListServiceFiles(pb::ListServiceFiles { block_service, after_file, limit })
+            Read::ListServiceFiles(pb::ListServiceFiles {
+                block_service,
+                after_file,
+                limit,
+                with_reserved: false,
+            })
         }),
         (prop::collection::vec(numbers(), 0..4), times(), numbers()).prop_map(
             |(in_domains, after_file, limit)| {

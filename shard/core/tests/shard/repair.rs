@@ -37,7 +37,7 @@ fn services(blocks: &[pb::Block]) -> Vec<u64> {
 
 /// Files with blocks on a service: (file, blocks, published).
 fn on_service(shard: &Shard, block_service: u64) -> Vec<(u64, u32, bool)> {
-    let list = pb::ListServiceFiles { block_service, after_file: 0, limit: 0 };
+    let list = pb::ListServiceFiles { block_service, after_file: 0, limit: 0, with_reserved: false };
     let Reply::ListServiceFiles(reply) = shard.read(Read::ListServiceFiles(list)) else { panic!() };
     reply.files.iter().map(|file| (file.file, file.blocks, file.published)).collect()
 }
@@ -101,7 +101,8 @@ fn blocks_that_are_being_written_are_listed_with_their_service() {
     for limit in 1..5 {
         let (mut paged, mut after_file, mut more) = (Vec::new(), 0, true);
         while more {
-            let list = pb::ListServiceFiles { block_service: service, after_file, limit };
+            let list =
+                pb::ListServiceFiles { block_service: service, after_file, limit, with_reserved: false };
             let Reply::ListServiceFiles(page) = shard.read(Read::ListServiceFiles(list)) else { panic!() };
             assert!(page.files.len() <= limit as usize);
             paged.extend(page.files.iter().map(|file| (file.file, file.blocks, file.published)));
@@ -520,7 +521,7 @@ fn files_are_found_by_their_block_service() {
     for block_service in 1..=8 {
         let mut after_file = 0;
         loop {
-            let list = pb::ListServiceFiles { block_service, after_file, limit: 1 };
+            let list = pb::ListServiceFiles { block_service, after_file, limit: 1, with_reserved: false };
             let Reply::ListServiceFiles(page) = shard.read(Read::ListServiceFiles(list)) else { panic!() };
             found.extend(page.files.iter().map(|file| (file.file, block_service)));
             assert!(page.files.iter().all(|file| file.published && file.blocks == 1));

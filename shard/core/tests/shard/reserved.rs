@@ -102,6 +102,13 @@ fn the_places_of_a_killed_writer_are_erased() {
     let op = pb::ListServiceFiles { block_service: places.blocks[0].block_service, ..Default::default() };
     let Reply::ListServiceFiles(on_disk) = shard.read(Read::ListServiceFiles(op)) else { panic!() };
     assert_eq!(on_disk.files, [], "a drain does not wait for them");
+    let op = pb::ListServiceFiles { with_reserved: true, ..op };
+    let Reply::ListServiceFiles(on_disk) = shard.read(Read::ListServiceFiles(op)) else { panic!() };
+    assert_eq!(
+        Vec::from_iter(on_disk.files.iter().map(|file| file.file)),
+        [places.file],
+        "a sweep does (JA-20)"
+    );
 
     shard.now += 2 * EDEN_DEADLINE.as_nanos() as u64;
     shard.ok(Op::ExpireEden(pb::ExpireEden { limit: 1 }));

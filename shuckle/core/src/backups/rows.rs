@@ -44,7 +44,7 @@ fn keep_of(kind: RowKind) -> Option<Keep> {
     match kind {
         RowKind::UserGroup | RowKind::Area | RowKind::AccessKey | RowKind::Audit => Some(whole),
         RowKind::User => Some(user),
-        RowKind::ShareLink => Some(whole),
+        RowKind::ShareLink | RowKind::Damage => Some(whole),
         RowKind::AuditOfGrants | RowKind::AuditOfLinks => Some(whole),
         RowKind::Meta => Some(meta),
         RowKind::Backups => Some(settings),
@@ -187,6 +187,8 @@ fn block_service(value: &Bytes) -> Result<Option<Kept>, TableError> {
         capacity_bytes: 0,
         used_bytes: 0,
         blocks: 0,
+        counter: None,
+        scrub: row.scrub.map(|scrub| pb::DiskScrub { started_at: scrub.started_at, ..Default::default() }),
         ..row.clone()
     };
     Ok(Some(Kept::of(&row, &lasting)))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use eggs_proto::address::{host, is_local};
-use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, ErasedBlocks};
+use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, ErasedBlocks, ScrubReason};
 use eggs_proto::text::count;
 use eggs_proto::{BlockServiceId, flags};
 
@@ -17,6 +17,7 @@ const REPLACED_DISKS_MIN: usize = 2;
 
 /// Local addresses most likely mean `eggsctl up`, but the daemons can listen there, too.
 const RESTART_LOCAL: &str = "restart `eggsctl up` (or eggs-blockd, if you run that)";
+const USED_AGAIN: &str = "they are used again without a command";
 
 pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
     let mut found = Vec::from_iter(none_usable(map));
@@ -36,9 +37,15 @@ pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
     rule(|info| is_missing_disk(info) && is_lost(info), |disks| missing(Kind::DisksLost, disks, "lost"));
     rule(|info| is_missing_disk(info) && !is_lost(info), |disks| missing(Kind::DisksDown, disks, "down"));
     rule(|info| is_away(info) && flags::is_bucket(info.flags), missing_buckets);
-    rule(|info| info.io_errors > 0 && info.flags & (flags::LOST | flags::DECOMMISSIONED) == 0, failing);
+    rule(|info| is_in_use(info) && info.open_errors() > 0 && info.write_error.is_empty(), failing);
+    rule(|info| is_in_use(info) && info.io_errors > 0 && info.open_errors() == 0, recovered);
+    rule(|info| is_in_use(info) && !info.write_error.is_empty(), failing_writes);
+    rule(|info| info.is_unverified() && flags::readable(info.flags), unverified);
     rule(|info| info.is_slow && flags::writable(info.flags), slow);
-    rule(|info| is_read_only(info) && !flags::is_bucket(info.flags), read_only);
+    rule(
+        |info| is_read_only(info) && !flags::is_bucket(info.flags) && info.write_error.is_empty(),
+        read_only,
+    );
     rule(|info| is_read_only(info) && flags::is_bucket(info.flags), shared_buckets);
     rule(|info| info.erased_blocks() == ErasedBlocks::Kept, keeps_erased_blocks);
     rule(|info| info.erased_blocks() == ErasedBlocks::PerhapsKept, may_keep_erased_blocks);
@@ -49,6 +56,10 @@ pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
 
 fn is_missing_disk(info: &BlockServiceInfo) -> bool {
     is_away(info) && !flags::is_bucket(info.flags)
+}
+
+fn is_in_use(info: &BlockServiceInfo) -> bool {
+    info.flags & (flags::LOST | flags::DECOMMISSIONED) == 0
 }
 
 fn is_read_only(info: &BlockServiceInfo) -> bool {
@@ -72,8 +83,7 @@ fn none_usable(map: &ClusterMapReply) -> Option<Finding> {
         None
     } else if total.disks_alive == 0 {
         let text = "all disks are down: no data can be read or written";
-        let advice =
-            if is_one_machine { &restore } else { "mount the disks, and start eggs-blockd on their hosts" };
+        let advice = format!("{}: {USED_AGAIN}", how_to_bring_back(&Vec::from_iter(&map.block_services)));
         Some(Finding::critical(Kind::NoDisks, State::Unavailable, text, advice))
     } else {
         let command = "eggsctl disk ls";
@@ -87,13 +97,11 @@ fn missing(kind: Kind, disks: &[&BlockServiceInfo], state: &str) -> Finding {
     let ids = ids(disks);
     let yes = if disks.len() > 1 { " --yes" } else { "" };
     let remove = format!("eggsctl disk remove{yes} --wait {ids}");
-    let restore = match disks.iter().all(|info| is_local(&info.address)) {
-        true => &format!("restore their directories and {RESTART_LOCAL}"),
-        false => "mount them and start eggs-blockd on their host",
-    };
-    let mut advice = format!("if the disks are intact, {restore}: nothing else is needed\n");
-    // `disk replace` changes the services of a running host. A cluster on one machine has none installed.
-    if disks.iter().all(|info| is_lost(info) && !is_local(&info.address)) {
+    let mut advice = format!("if the disks are intact, {}: {USED_AGAIN}\n", how_to_bring_back(disks));
+    if disks.iter().all(|info| info.is_of_up) {
+        advice.push_str("to replace a drive, start `eggsctl up` with the new one as another `--disk`\n");
+    } else if disks.iter().all(|info| is_lost(info) && !is_local(&info.address)) {
+        // `disk replace` changes the services of a running host. A cluster on one machine has none installed.
         let id = if disks.len() > 1 { "ID" } else { &ids };
         advice.push_str(&format!(
             "to replace a disk, mount the new one in its place, and run this on its host, as root:\n  \
@@ -105,6 +113,17 @@ fn missing(kind: Kind, disks: &[&BlockServiceInfo], state: &str) -> Finding {
          blocks, and only then remove the disks from the list:\n  {remove}\n  eggsctl disk forget {ids}"
     ));
     Finding::degraded(kind, text(disks, state), advice).with_title(title(disks, state)).with_command(remove)
+}
+
+/// A running service looks for its lost disks every second.
+pub(super) fn how_to_bring_back(disks: &[&BlockServiceInfo]) -> &'static str {
+    if disks.iter().all(|info| is_lost(info)) {
+        "mount them, or restore their directories"
+    } else if disks.iter().all(|info| info.is_of_up) {
+        "mount them and start `eggsctl up` on their host"
+    } else {
+        "mount them and start eggs-blockd on their host"
+    }
 }
 
 fn missing_buckets(buckets: &[&BlockServiceInfo]) -> Finding {
@@ -120,6 +139,47 @@ fn failing(disks: &[&BlockServiceInfo]) -> Finding {
     let advice = format!("replace them soon: `{command}` drains a disk that still works");
     Finding::degraded(Kind::DiskErrors, text(disks, "with input/output errors"), advice)
         .with_title(title(disks, "reporting input/output errors"))
+        .with_command(command)
+}
+
+fn recovered(disks: &[&BlockServiceInfo]) -> Finding {
+    let advice = "check the kernel's log, the drive and its cable. `eggsctl disk drain ID --wait` empties a drive that you do not trust";
+    Finding::new(
+        Kind::DiskErrors,
+        Severity::Warning,
+        text(disks, "working again after failed writes"),
+        advice,
+    )
+    .with_title(title(disks, "working again after failed writes"))
+}
+
+fn failing_writes(disks: &[&BlockServiceInfo]) -> Finding {
+    let id = if disks.len() > 1 { "ID".to_owned() } else { ids(disks) };
+    let command = format!("eggsctl disk drain {id} --wait");
+    let advice = format!(
+        "look at the kernel's log on that host. After an error of the file system, unmount it, check it with fsck, and mount it again\n\
+         if the drive is failing, add another one, and move its blocks there:\n  {command}"
+    );
+    Finding::degraded(Kind::DisksReadOnly, text(disks, "read-only after a failed write"), advice)
+        .with_title(title(disks, "failing writes"))
+        .with_next("it gets no new blocks until a trial write succeeds")
+        .with_command(command)
+}
+
+fn unverified(disks: &[&BlockServiceInfo]) -> Finding {
+    let went_back =
+        |info: &&BlockServiceInfo| info.scrub.is_some_and(|scrub| scrub.reason() == ScrubReason::WentBack);
+    let state = match disks.iter().any(went_back) {
+        true => "older than the cluster remembers, and may lack blocks",
+        false => "damaged in more places than are recorded",
+    };
+    let command = "eggsctl scrub";
+    let advice = format!(
+        "do not take other drives offline until the janitor has checked it: `{command}` shows the progress"
+    );
+    Finding::degraded(Kind::DiskUnverified, text(disks, state), advice)
+        .with_title(title(disks, "being checked"))
+        .with_next("the janitor checks all of its blocks, and rebuilds those that are missing")
         .with_command(command)
 }
 
@@ -174,8 +234,10 @@ fn may_keep_erased_blocks(buckets: &[&BlockServiceInfo]) -> Finding {
 }
 
 fn bad_blocks(map: &ClusterMapReply) -> Option<Finding> {
-    let disks = Vec::from_iter(map.block_services.iter().filter(|info| info.reported_blocks > 0));
-    let blocks = disks.iter().map(|info| info.reported_blocks).reduce(u64::saturating_add)?;
+    // The finding about lost data covers the blocks that cannot be rebuilt.
+    let repairable = |info: &BlockServiceInfo| info.reported_blocks.saturating_sub(info.lost_blocks.into());
+    let disks = Vec::from_iter(map.block_services.iter().filter(|info| repairable(info) > 0));
+    let blocks = disks.iter().map(|info| repairable(info)).reduce(u64::saturating_add)?;
     let title = format!("{} reported missing or corrupt", count(blocks, "block was", "blocks were"));
     let advice = format!("the janitor repairs them: `{WATCH}` shows the progress");
     let finding = Finding::degraded(Kind::BadBlocks, format!("{title}, on {}", places(&disks)), advice);
@@ -196,7 +258,7 @@ fn replaced_hosts(map: &ClusterMapReply) -> Vec<Finding> {
 
 fn replaced_host(map: &ClusterMapReply, name: &str) -> Option<Finding> {
     let disks = disks_of(map, name);
-    if disks.len() < REPLACED_DISKS_MIN || !disks.iter().all(|info| is_lost(info)) {
+    if disks.len() < REPLACED_DISKS_MIN || !disks.iter().all(|info| is_lost(info) && !info.is_of_up) {
         return None;
     }
     let text = format!("every disk of {name} is lost, though the host answers");
@@ -234,9 +296,10 @@ pub(super) fn title(disks: &[&BlockServiceInfo], state: &str) -> String {
     format!("{} {} is {state}", if are_buckets { "bucket" } else { "disk" }, away::place(disk))
 }
 
-fn places(disks: &[&BlockServiceInfo]) -> String {
+pub(super) fn places(disks: &[&BlockServiceInfo]) -> String {
     let named = disks.iter().take(NAMED_MAX).map(|info| {
-        let why = if info.problem.is_empty() { String::new() } else { format!(" ({})", info.problem) };
+        let why = [&info.problem, &info.write_error].into_iter().find(|why| !why.is_empty());
+        let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
         format!("{}{why}", away::place(info))
     });
     let mut text = named.collect::<Vec<_>>().join(", ");
@@ -247,6 +310,6 @@ fn places(disks: &[&BlockServiceInfo]) -> String {
 }
 
 /// As arguments of a command.
-fn ids(disks: &[&BlockServiceInfo]) -> String {
+pub(super) fn ids(disks: &[&BlockServiceInfo]) -> String {
     Vec::from_iter(disks.iter().map(|info| BlockServiceId(info.id).to_string())).join(" ")
 }

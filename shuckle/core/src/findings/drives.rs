@@ -1,26 +1,38 @@
 //! Findings about files that survive less than the cluster should.
 
-use eggs_proto::hardware::Hardware;
-use eggs_proto::pb;
+use eggs_proto::hardware::{Hardware, Protection};
 use eggs_proto::policy::layout_name;
 use eggs_proto::text::count;
+use eggs_proto::{flags, pb};
 
 use super::janitor::WATCH;
-use super::{Finding, Severity};
+use super::{Finding, Severity, disks};
 use crate::Kind;
 use crate::safety::{self, shapes};
+use crate::targets::{self, ACCEPT_OFFER};
 
 pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
-    let Some(layouts) = &map.layouts else { return Vec::new() };
+    if map.layouts.is_none() {
+        return Vec::new();
+    }
     let hardware = Hardware::of(map);
-    let found = [low_parity(map, &hardware), too_wide(map, &hardware), too_few(layouts, &hardware)];
+    let found = [
+        low_parity(map, &hardware),
+        written_off(map, &hardware),
+        closed_before_upgrade(map, &hardware),
+        too_wide(map, &hardware),
+        too_few(&hardware),
+        offer(map),
+    ];
     found.into_iter().flatten().collect()
 }
 
 fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
+    let lacks_disks =
+        map.block_services.iter().any(|info| flags::is_intended(info.flags) && !flags::readable(info.flags));
     // Spans that lack only a failure domain have the finding `Exposed` while they can be spread, and that of the host while it is away.
     let is_told = |shape: &pb::Shape| {
-        let is_away = !hardware.protection(shape.pool(), 0).survives_domain;
+        let is_away = !hardware.protection(shape.pool(), 0).survives_domain && lacks_disks;
         shape.spare_drives() >= hardware.goal(shape.pool()).parity
             && (is_away || can_improve(shape, hardware))
     };
@@ -67,14 +79,92 @@ fn too_wide(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     Some(Finding::new(Kind::LayoutTooWide, Severity::Warning, text, advice).with_command(command))
 }
 
-fn too_few(layouts: &pb::Layouts, hardware: &Hardware) -> Option<Finding> {
-    let drives = hardware.drives(hardware.default_pool());
-    let losses = layouts.losses.unwrap_or(1);
+/// The loss that files would not survive with `lower`, although they do with `higher`.
+fn shortfall(lower: Protection, higher: Protection) -> String {
+    match lower.parity < higher.parity {
+        true => count(higher.parity.into(), "drive", "drives"),
+        false => "a host".to_owned(),
+    }
+}
+
+/// Disks that were written off, if the others are too few for the target. Disks that are only down have their own finding.
+fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
+    let gone = Vec::from_iter(map.block_services.iter().filter(|info| flags::is_written_off(info.flags)));
+    let pool = hardware.default_pool();
+    let (now, goal) = (hardware.protection(pool, 0), hardware.goal(pool));
+    if gone.is_empty() || !hardware.falls_short_of(pool, goal) {
+        return None;
+    }
+    let text =
+        format!("files cannot survive the loss of {} without {}", shortfall(now, goal), disks::places(&gone));
+    let command = format!("eggsctl disk remove --yes {}", disks::ids(&gone));
+    let advice = format!(
+        "if the disks are intact, {}: they are used again without a command. Otherwise add new ones\n\
+         to go on with less redundancy:\n  {command}",
+        disks::how_to_bring_back(&gone)
+    );
+    let finding = Finding::degraded(Kind::DiskNeeded, text, advice).on_disks(&gone);
+    Some(finding.with_title(disks::title(&gone, "written off, but needed")))
+}
+
+/// 0.5.0 closed disks for good after they had been away, and lowered the redundancy to what the others allowed.
+fn closed_before_upgrade(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
+    let closed = Vec::from_iter(map.block_services.iter().filter(|info| info.was_closed_before_upgrade));
+    if closed.is_empty() {
+        return None;
+    }
+    let ids = Vec::from_iter(closed.iter().map(|info| info.id));
+    let with_them = Hardware::of(&targets::with_flags(map, &ids, 0, flags::DECOMMISSIONED));
+    let pool = with_them.default_pool();
+    let (now, before) = (hardware.goal(pool), with_them.goal(pool));
+    if !now.is_weaker_than(before) || !hardware.falls_short_of(pool, before) {
+        return None;
+    }
+    let ids = disks::ids(&closed);
+    let command = format!("eggsctl disk drain --undo {ids}");
+    let text = format!(
+        "files no longer survive the loss of {}, because an earlier version has closed {}: `{command}` restores that",
+        shortfall(now, before),
+        disks::places(&closed)
+    );
+    let advice = format!(
+        "put the disks back into use, and replace those that are gone. Files then get their redundancy back:\n  {command}\n\
+         if you have drained them on purpose, confirm that:\n  eggsctl disk drain --yes {ids}"
+    );
+    let finding = Finding::degraded(Kind::DiskNeeded, text, advice).on_disks(&closed).with_command(command);
+    Some(finding.with_title(disks::title(&closed, "closed, but needed")))
+}
+
+fn offer(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let effect = targets::offer(map)?;
+    let title = format!("the drives would allow files to survive the loss of {}", effect.survived());
+    let advice = format!(
+        "`{ACCEPT_OFFER}` adds that redundancy, and `eggsctl disk set-losses {}` keeps what you have",
+        effect.before.parity
+    );
+    let finding =
+        Finding::new(Kind::ParityOffered, Severity::Note, format!("{title}: {}", effect.cost()), advice);
+    Some(finding.with_title(title))
+}
+
+fn too_few(hardware: &Hardware) -> Option<Finding> {
+    let pool = hardware.default_pool();
+    let (drives, losses) = (hardware.drives(pool), hardware.wanted_losses(pool));
+    if drives == 0 || drives > losses.max(1) {
+        return None;
+    }
     let text = match drives {
-        _ if drives == 0 || drives > losses => return None,
         1 => "there is one drive, so files have one copy".to_owned(),
         _ => format!("there are {drives} drives, so files survive the loss of {}, not {losses}", drives - 1),
     };
-    let advice = "add a drive: existing files then get more redundancy by themselves";
-    Some(Finding::new(Kind::TooFewDrives, Severity::Note, text, advice))
+    if losses == 0 {
+        let advice =
+            "add a drive of about the same size: existing files then get a second copy by themselves";
+        return Some(Finding::new(Kind::TooFewDrives, Severity::Note, text, advice));
+    }
+    let advice = format!(
+        "add a drive: existing files then get more redundancy by themselves. `eggsctl disk set-losses {}` asks for less",
+        drives - 1
+    );
+    Some(Finding::degraded(Kind::TooFewDrives, text, advice))
 }

@@ -19,6 +19,7 @@ pub(crate) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     found.extend(data_lost(map));
     found.extend(no_redundancy(map));
     found.extend(emptying.iter().map(|(info, state)| match state {
+        Emptying::Empty if flags::is_written_off(info.flags) => rebuilt_disk(info),
         Emptying::Empty => empty_disk(info),
         // Without a janitor there is no progress to report, and `absent` degrades the cluster.
         _ => leaving_disk(info, state).degrading_only_if(map.janitor.is_some()),
@@ -38,7 +39,19 @@ fn data_lost(map: &pb::ClusterMapReply) -> Option<Finding> {
     let lost = repairs::lost(map)?;
     let command = "eggsctl verify -r / --history";
     let text = format!("{lost}: `{command}` names the files");
-    let advice = "bring back the disks that are down, and restore from a backup the files that stay damaged";
+    let mut advice = String::new();
+    let emptying = repairs::emptying(map);
+    let is_empty = |id| emptying.iter().any(|(info, state)| info.id == id && *state == Emptying::Empty);
+    if map.block_services.iter().any(|info| !flags::readable(info.flags) && !is_empty(info.id)) {
+        advice.push_str(
+            "bring back the disks that are down, if you can: their blocks may make the files whole again\n",
+        );
+    }
+    advice.push_str(&format!(
+        "list the damaged files and versions:\n  {command}\n\
+         replace them from a good copy with `eggsctl sync`, or save their readable parts with `eggsctl get --salvage`\n\
+         the cluster stays degraded while it has a damaged version, so then remove those from the history:\n  eggsctl purge PATH"
+    ));
     Some(
         Finding::critical(Kind::DataLost, State::Degraded, text, advice)
             .with_title(lost)
@@ -71,11 +84,28 @@ fn leaving_disk(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> Finding {
             .with_title(disks::title(&[info], "being drained"))
             .with_next("janitors move its blocks to other disks")
     } else {
-        Finding::degraded(Kind::RepairingDisk, format!("repairing {progress}"), watch)
+        let advice = match flags::is_written_off(info.flags) {
+            true => {
+                format!("{watch}. If the disk is intact, bring it back: it is used again without a command")
+            }
+            false => watch,
+        };
+        Finding::degraded(Kind::RepairingDisk, format!("repairing {progress}"), advice)
             .with_title(disks::title(&[info], "being rebuilt on other disks"))
             .with_next(REBUILDS)
     };
     finding.on_disks(&[info]).with_command(WATCH)
+}
+
+fn rebuilt_disk(info: &pb::BlockServiceInfo) -> Finding {
+    let forget = format!("eggsctl disk forget {}", BlockServiceId(info.id));
+    let text = format!("written off, and rebuilt on other disks: {}", place(info));
+    let advice =
+        format!("it is used again if it returns. If it is gone for good, `{forget}` takes it off the list");
+    Finding::new(Kind::DrainedDisk, Severity::Note, text, advice)
+        .with_title(disks::title(&[info], "rebuilt on other disks"))
+        .with_command(forget)
+        .on_disks(&[info])
 }
 
 fn empty_disk(info: &pb::BlockServiceInfo) -> Finding {

@@ -323,6 +323,33 @@ const FAULTS: &[Fault] = &[
         fitted(map);
         map.block_services.truncate(1);
     }),
+    (Kind::TooFewDrives, Degraded, "survive the loss of 1, not 2", |map| {
+        fitted(map);
+        map.block_services.truncate(2);
+        map.layouts.get_or_insert_default().losses = Some(2);
+    }),
+    (Kind::ParityOffered, Healthy, "the loss of 2 drives: the free space would fall", |map| {
+        fitted(map);
+        map.layouts.get_or_insert_default().targets =
+            vec![pb::PoolTarget { losses: 1, ..Default::default() }];
+    }),
+    (Kind::DiskNeeded, Degraded, "cannot survive the loss of 1 drive without d1:/disks/01", |map| {
+        fitted(map);
+        map.block_services.truncate(2);
+        map.block_services[0].flags =
+            LOST | eggs_proto::flags::DECOMMISSIONED | eggs_proto::flags::WRITTEN_OFF;
+    }),
+    (Kind::DiskUnverified, Degraded, "may lack blocks: b:/disks/01", |map| {
+        let reason = pb::ScrubReason::WentBack.into();
+        map.block_services[0].scrub = Some(pb::DiskScrub { reason, ..Default::default() });
+    }),
+    (Kind::DisksReadOnly, Degraded, "after a failed write: b:/disks/01 (cannot write)", |map| {
+        let disk = &mut map.block_services[0];
+        (disk.read_only, disk.io_errors, disk.write_error) = (true, 1, "cannot write".to_owned());
+    }),
+    (Kind::DiskErrors, Healthy, "working again after failed writes", |map| {
+        (map.block_services[0].io_errors, map.block_services[0].io_errors_overcome) = (2, 2);
+    }),
     (Kind::SlowDisk, Healthy, "1 disk slow, with up to 80 ms for a write: b:/disks/01", |map| {
         // The second is on a device that another disk shows to be quick, and the fourth is alone in its class.
         let disks = [(80, 1, 3), (90, 2, 3), (9, 2, 3), (99, 3, 2), (10, 4, 3), (40, 5, 3), (8, 6, 3)];
@@ -419,7 +446,11 @@ fn the_advice_for_a_missing_disk_fits_its_case() {
     assert!(!advice(LOST, "127.0.0.1:1").contains("disk replace"), "no services are installed");
     assert!(!advice(STALE, "b:1").contains("disk replace"), "its host is down");
     assert!(!advice(STALE | BUCKET, "b:1").contains("disk remove"), "files may be only there");
-    assert!(advice(LOST, "127.0.0.1:1").contains("restart `eggsctl up`"));
+    assert!(!lost.contains("start eggs-blockd"), "a running service finds the disk by itself");
+    let mut of_up = healthy();
+    (of_up.block_services[0].flags, of_up.block_services[0].is_of_up) = (LOST, true);
+    let of_up = findings::of(&of_up).remove(0).advice;
+    assert!(of_up.contains("another `--disk`") && !of_up.contains("disk replace"), "{of_up}");
     assert!(!lost.contains("eggsctl up"), "{lost}");
 }
 

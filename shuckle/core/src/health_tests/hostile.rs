@@ -34,6 +34,10 @@ fn hostile_report() -> impl Strategy<Value = pb::BlockServiceReport> {
             device: c,
             is_encrypted: byte % 2 == 0,
             blocks_max: c,
+            counter: Some(pb::DiskCounter { opening: a % 2, at_opening: b, value: c }),
+            io_errors_overcome: a,
+            space_pool: b % 3,
+            write_error: String::new(),
             write_micros: 0,
         },
     )
@@ -89,7 +93,9 @@ fn hostile() -> impl Strategy<Value = Op> {
         })),
         prop::collection::vec(block, 0..6).prop_map(|blocks| Op::ReportBlocks(pb::ReportBlocks { blocks })),
         (prop::collection::vec(0u64..5, 0..4), 0u32..40, 0u32..40).prop_map(
-            |(block_services, set, clear)| { Op::SetFlags(pb::SetFlags { block_services, set, clear }) }
+            |(block_services, set, clear)| {
+                Op::SetFlags(pb::SetFlags { block_services, set, clear, ..Default::default() })
+            }
         ),
         prop::collection::vec(0u64..5, 0..4)
             .prop_map(|block_services| Op::ForgetBlockServices(pb::ForgetBlockServices { block_services })),
@@ -130,7 +136,10 @@ fn hostile() -> impl Strategy<Value = Op> {
         ),
         (ids(), 0u64..5).prop_map(|(blocks, block_service)| {
             let bad = |block| pb::BadBlock { block_service, block, ..Default::default() };
-            Op::ListBadBlocks(pb::ListBadBlocks { forget: blocks.into_iter().map(bad).collect() })
+            Op::ListBadBlocks(pb::ListBadBlocks {
+                forget: blocks.into_iter().map(bad).collect(),
+                ..Default::default()
+            })
         }),
         (0u64..3, host(), text(), any::<bool>()).prop_map(|(started_at, host, mountpoint, has_ended)| {
             let mount = pb::Mount { started_at, host, mountpoint, ..Default::default() };

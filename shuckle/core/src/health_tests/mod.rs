@@ -17,6 +17,7 @@ mod restored;
 mod safety;
 mod stores;
 mod summary;
+mod targets;
 
 use eggs_machine::MemoryTable;
 use eggs_proto::limits::LEVEL;
@@ -221,7 +222,7 @@ pub(crate) fn disks(address: &str, block_services: Vec<pb::BlockServiceReport>) 
 }
 
 pub(crate) fn set_flags(ids: &[u64], set: u32) -> Op {
-    Op::SetFlags(pb::SetFlags { block_services: ids.to_vec(), set, clear: 0 })
+    Op::SetFlags(pb::SetFlags { block_services: ids.to_vec(), set, clear: 0, ..Default::default() })
 }
 
 /// As the start `boot` of a daemon says it.

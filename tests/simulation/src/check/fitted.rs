@@ -1,4 +1,4 @@
-//! Once the janitor has finished, every span that was written as fitted survives the losses that people have chosen, and a failure
+//! Once the janitor has finished, every span that was written as fitted survives the losses of the stored target, and a failure
 //! domain (SH-32, JA-17). This counts by itself, and does not ask the model.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +14,11 @@ pub(crate) fn check(world: &World) -> Result<(), Violation> {
     let map = world.map().ok_or_else(|| Check::Fitted.violated("there is no map"))?;
     let disks = map.block_services.iter().filter(|disk| flags::writable(disk.flags));
     let domains = BTreeMap::from_iter(disks.map(|disk| (disk.id, &disk.failure_domain)));
-    let losses = map.layouts.as_ref().and_then(|layouts| layouts.losses).unwrap_or(2);
-    let has_three_domains = BTreeSet::from_iter(domains.values()).len() >= 3;
+    let layouts = map.layouts.clone().unwrap_or_default();
+    let target = layouts.targets.iter().find(|target| target.storage_class == 0);
+    let target = target.ok_or_else(|| Check::Fitted.violated("the registry has no target"))?;
+    let losses = layouts.losses.unwrap_or(target.losses);
+    let has_three_domains = BTreeSet::from_iter(domains.values()).len() >= 3 && !target.ignores_domains;
     for (file, span) in spans_on_disks(world, |_| true)? {
         if span.fit() == pb::Fit::Exact && world.cluster.founder.level() < LEVEL_DRIVES {
             continue;

@@ -53,7 +53,15 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
         format!("block {block} of file {file} is not on {service:#x}, or not right, or that was given up")
     });
     wrong.extend(lines.take(5));
-    for disk in disks.values() {
+    // A disk that has returned after a write-off keeps its garbage until its scrub, which the simulated janitor does not run.
+    let scrubbed = world
+        .map()
+        .map(|map| map.block_services)
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|info| info.scrub.is_some());
+    let returned = BTreeSet::from_iter(scrubbed.map(|info| info.id));
+    for disk in disks.values().filter(|disk| !returned.contains(&disk.identity.service.0)) {
         unknown(disk, facts, wrong);
     }
     for (file, service, block) in world.common.missing.borrow().iter() {

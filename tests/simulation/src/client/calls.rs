@@ -90,6 +90,8 @@ const REGISTRY_REPEATED: u32 = 30;
 pub(crate) struct KnownMap {
     pub services: BTreeMap<BlockServiceId, (NodeId, u32)>,
     pub disks: Disks,
+    /// For the janitor.
+    pub whole: pb::ClusterMapReply,
     /// How long everything stays after its death, once the past is collected.
     pub grace_ns: Option<u64>,
     /// What the cluster has switched to.
@@ -326,6 +328,7 @@ impl Calls {
             grace_ns: (map.level >= LEVEL_PAST).then_some(map.grace_ns),
             level: map.level,
             asked_at,
+            whole: map,
         };
         true
     }
@@ -370,8 +373,10 @@ impl Calls {
     }
 
     /// Tells the registry; whether it was heard the next map shows.
-    pub async fn set_flags(&self, block_services: Vec<u64>, set: u32) {
-        let op = RegistryOp::SetFlags(pb::SetFlags { block_services, set, clear: 0 });
+    pub async fn decommission(&self, disks: &[BlockServiceId], is_write_off: bool) {
+        let block_services = disks.iter().map(|disk| disk.0).collect();
+        let set = eggs_proto::flags::DECOMMISSIONED;
+        let op = RegistryOp::SetFlags(pb::SetFlags { block_services, set, clear: 0, is_write_off });
         let _ = self.registry(op, self.port.now() + CALL_TIMEOUT).await;
     }
 

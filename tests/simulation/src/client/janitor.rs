@@ -15,15 +15,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_janitor_core::gate::{self, Disposal};
 use eggs_janitor_core::lost::{Limits, Watch};
 use eggs_janitor_core::{Need, Presence, Queue, Share, SpanKey, garbage, refit};
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::swap_span::Change;
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::{
-    BlockError, BlockId, BlockServiceId, InodeId, ServiceError, ShardError, ShardId, flags, pb,
-};
+use eggs_proto::{BlockError, BlockId, BlockServiceId, InodeId, ServiceError, ShardError, ShardId, pb};
 
 use super::backing::{Backer, Role};
 use super::calls::{Calls, GaveUp, refusal};
@@ -244,10 +243,18 @@ impl Janitor {
         let apart = Duration::MAX;
         let limits = Limits { after: Some(self.give_up_after), disks: u32::MAX, share_percent: 100, apart };
         let now = self.calls.port.time();
-        let verdict = self.watch.look(&self.calls.map.borrow().disks, &BTreeSet::new(), &limits, now);
+        let verdict =
+            gate::write_offs(&mut self.watch, &self.calls.map.borrow().whole, &BTreeSet::new(), &limits, now);
         if !verdict.give_up.is_empty() {
-            let disks = verdict.give_up.iter().map(|disk| disk.0).collect();
-            self.calls.set_flags(disks, flags::DECOMMISSIONED).await;
+            self.calls.decommission(&verdict.give_up, true).await;
+            self.calls.refresh().await;
+        }
+        // At the end of a run, an admin removes the dead disks that the gate waits for.
+        let waits =
+            verdict.outlooks.iter().filter(|outlook| outlook.hold() == pb::RepairHold::NothingToRebuild);
+        let dead = Vec::from_iter(waits.map(|outlook| BlockServiceId(outlook.block_service)));
+        if self.thorough && !dead.is_empty() {
+            self.calls.decommission(&dead, false).await;
             self.calls.refresh().await;
         }
     }
@@ -510,11 +517,15 @@ impl Janitor {
         }
         let mut by_host: BTreeMap<NodeId, Vec<pb::GarbageBlock>> = BTreeMap::new();
         for block in garbage {
-            let presence = self.calls.map.borrow().disks.presence(BlockServiceId(block.block_service));
-            match (presence, self.calls.host_of(block.block_service)) {
-                (Presence::Gone, _) => erased.push(forgotten(&block, Bytes::new())),
-                (_, Some(host)) => by_host.entry(host).or_default().push(block),
-                (_, None) => {}
+            let mut disposal =
+                gate::disposal(BlockServiceId(block.block_service), &self.calls.map.borrow().disks);
+            if self.calls.port.cluster.bug == Some(Bug::GateForgetsGarbage) && self.calls.port.chance(100) {
+                disposal = Disposal::Forget;
+            }
+            match (disposal, self.calls.host_of(block.block_service)) {
+                (Disposal::Forget, _) => erased.push(forgotten(&block, Bytes::new())),
+                (Disposal::Erase, Some(host)) => by_host.entry(host).or_default().push(block),
+                _ => {}
             }
         }
         for (host, blocks) in by_host {

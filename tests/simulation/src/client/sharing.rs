@@ -187,6 +187,7 @@ impl Member {
                 block_service: disk.0,
                 after_file,
                 limit: PAGE,
+                with_reserved: false,
             });
             let Ok(ShardAnswer::ListServiceFiles(page)) = self.calls.read(shard, op, self.until()).await?
             else {

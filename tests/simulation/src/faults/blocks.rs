@@ -46,6 +46,7 @@ impl World {
                     block_services,
                     set: flags::DECOMMISSIONED,
                     clear: 0,
+                    ..Default::default()
                 }));
             }
             0..4 => {

@@ -144,6 +144,7 @@ impl World {
                 block_services,
                 set: flags::DECOMMISSIONED,
                 clear: 0,
+                ..Default::default()
             }));
         }
     }

@@ -3,7 +3,9 @@
 //!
 //! `EGGS_TEST_SEED` replays one history, and `EGGS_TEST_ROUNDS` sets their number.
 
+mod health;
 mod rack;
+mod registry;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +34,10 @@ const DISK: Part = |disk| disk.id.to_string();
 
 #[test]
 fn claims_about_drawn_hardware_are_true() {
+    for_seeds(history);
+}
+
+fn for_seeds(history: fn(u64)) {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seeds =
         number("EGGS_TEST_SEED").map_or(1..=number("EGGS_TEST_ROUNDS").unwrap_or(60), |seed| seed..=seed);

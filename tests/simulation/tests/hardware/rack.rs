@@ -1,5 +1,6 @@
 //! Drawn hardware under one real shard, with the registry's view of it and the janitor's decisions. Blocks have sizes, and no bytes.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_janitor_core::{Disks, Need, passes, refit, spread};
@@ -15,6 +16,8 @@ use prost::Message;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use super::registry::Registry;
+
 const SHARD: ShardId = ShardId(1);
 const KEY: mac::Key = [7; 32];
 const CRC: u32 = 77;
@@ -26,6 +29,10 @@ pub struct Rack {
     pub losses: Option<u32>,
     /// Each file has one.
     pub spans: BTreeMap<u64, pb::Span>,
+    /// Without a registry, the map has the flags of `disks`, and the default target for their drives.
+    pub registry: Option<RefCell<Registry>>,
+    /// The blocks that the janitor knows to be missing or corrupt.
+    pub bad: BTreeSet<(BlockServiceId, BlockId)>,
     table: MemoryTable,
     now: Time,
 }
@@ -37,8 +44,16 @@ impl Rack {
         ShardMachine { shard: SHARD }.genesis(&mut tx).unwrap();
         let (batch, _) = tx.finish();
         table.apply(batch);
-        let mut rack =
-            Rack { rng, disks: Vec::new(), losses: None, spans: BTreeMap::new(), table, now: Time(1) };
+        let mut rack = Rack {
+            rng,
+            disks: Vec::new(),
+            losses: None,
+            spans: BTreeMap::new(),
+            registry: None,
+            bad: BTreeSet::new(),
+            table,
+            now: Time(1),
+        };
         let raise = level::due(&rack.table, &Cluster::from_map(&rack.disk_map())).unwrap().unwrap();
         rack.apply(&raise).unwrap();
         rack
@@ -67,6 +82,9 @@ impl Rack {
             let (directories, free_bytes) = self.device(disk.device);
             disk.available_bytes = free_bytes / directories;
             disk.key = KEY.to_vec().into();
+        }
+        if let Some(registry) = &self.registry {
+            return registry.borrow_mut().hear(&block_services);
         }
         eggs_shuckle_core::drives::arrange(&mut block_services, &BTreeMap::new());
         let layouts = Some(Hardware::new(&block_services, self.losses).layouts());
@@ -118,9 +136,11 @@ impl Rack {
     }
 
     fn improve(&mut self, file: u64) -> bool {
-        let (span, disks, bad) = (self.spans[&file].clone(), Disks::of(&self.disk_map()), BTreeSet::new());
+        let (span, disks, bad) = (self.spans[&file].clone(), Disks::of(&self.disk_map()), self.bad.clone());
         let need = Need::of(&span, &disks, &bad);
-        let has_changed = if need.any() {
+        let has_changed = if need.lost() {
+            false
+        } else if need.any() {
             need.steps(false).into_iter().any(|indexes| self.replace(file, indexes, Vec::new()))
                 || refit::narrower(&span, &disks, 0).is_some_and(|to| self.refit(file, to))
         } else if !passes::is_movable(&disks.shape(&span).unwrap(), &disks) {

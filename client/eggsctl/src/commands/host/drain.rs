@@ -1,15 +1,16 @@
 //! `drain`: moves everything off a host, or puts it back into use.
 
 use clap::Args;
-use eggs_proto::BlockServiceId;
-use eggs_report::{LeftOnHost, drain_disks, drain_host};
+use eggs_proto::{BlockServiceId, policy};
+use eggs_report::{LeftOnHost, drain_disks, drain_host, drain_risks};
 use eggs_trees::About;
 use serde::Serialize;
 
 use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::count;
+use crate::prompt::accept_risks;
 use crate::tables;
 
 /// Move every replica and leader off a host
@@ -29,6 +30,9 @@ pub struct Drain {
     /// Put the host back into use
     #[arg(long)]
     undo: bool,
+    /// Do not ask if files would survive less
+    #[arg(short, long)]
+    yes: bool,
     /// Do not wait until it is done
     #[arg(long)]
     no_wait: bool,
@@ -53,6 +57,14 @@ struct JsonDrain<'a> {
 impl Drain {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
+        if !self.undo {
+            let map = client.cluster_map().await.about(&self.host)?;
+            let change = drain_risks(&map, &policy::of_root(&map), &self.host, self.disks);
+            if let Some(why) = &change.refusal {
+                return Err(Failure::refused(&self.host, why));
+            }
+            accept_risks(&change.risks(), self.yes || self.json.json).await?;
+        }
         let disks = drain_host(client, &self.host, self.undo).await.about(&self.host)?;
         let mut emptied = Vec::new();
         if self.disks {

@@ -1,0 +1,57 @@
+//! Raises the counters of changed disks before each heartbeat, and has the last ones reported before a stop (BL-15).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::{Notify, watch};
+
+use crate::service::Service;
+
+/// A heartbeat waits this long for the counters. A slower one goes with the next heartbeat.
+const RAISE_MAX: Duration = Duration::from_millis(200);
+/// A stop waits this long for the registry.
+const LAST_REPORT_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(crate) struct LastReport {
+    /// Asks for a heartbeat soon.
+    pub wanted: Notify,
+    /// The counters that the registry has accepted last, by disk. `None` before its first answer.
+    pub accepted: watch::Sender<Option<Vec<(u64, u64)>>>,
+}
+
+impl Service {
+    pub(crate) async fn raise_counters(&self) {
+        let changed = self.disks().iter().filter(|disk| disk.has_uncounted_changes()).map(Arc::clone);
+        let raised = changed.map(|disk| tokio::task::spawn_blocking(move || disk.raise_counter()));
+        let _ = tokio::time::timeout(RAISE_MAX, join_all(raised)).await;
+    }
+
+    /// The id and the counter of each open disk.
+    pub(crate) fn counters(&self) -> Vec<(u64, u64)> {
+        let stores = self.disks().iter().filter_map(|disk| disk.store().ok());
+        stores.filter_map(|store| Some((store.identity().service.0, store.counter()?.value))).collect()
+    }
+
+    /// Waits a moment until the registry knows of all changes to the disks. Call this before the registration or the registry stops.
+    /// Otherwise a copy of a disk that lacks only the last second would pass for the disk.
+    pub async fn report_last_changes(&self) {
+        let report = self.last_report();
+        let mut accepted = report.accepted.subscribe();
+        let reported = async {
+            loop {
+                let is_uncounted = self.disks().iter().any(|disk| disk.has_uncounted_changes());
+                let is_known =
+                    |known: &Vec<(u64, u64)>| self.counters().iter().all(|counter| known.contains(counter));
+                if accepted.borrow_and_update().as_ref().is_none_or(|known| !is_uncounted && is_known(known))
+                {
+                    return;
+                }
+                report.wanted.notify_one();
+                let _ = accepted.changed().await;
+            }
+        };
+        let _ = tokio::time::timeout(LAST_REPORT_MAX, reported).await;
+    }
+}

@@ -1,0 +1,69 @@
+//! Follows the writes of a disk: failures mark it until a probe succeeds (BL-16), and changes raise its counter (BL-15).
+
+use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
+
+use eggs_daemon::clock::Stopwatch;
+use eggs_proto::BlockError;
+
+use super::{Disk, Refusal};
+use crate::store::{Store, StoreError};
+
+static STOPWATCH: LazyLock<Stopwatch> = LazyLock::new(Stopwatch::start);
+
+impl Disk {
+    /// As [`Disk::fault`], for a request that writes or erases. Blocks.
+    pub(crate) fn write_fault(&self, error: &StoreError) -> Refusal {
+        if matches!(error, StoreError::Io { .. }) {
+            match error.code() {
+                // `fault` counts this one.
+                BlockError::Io => self.mark(&error.to_string()),
+                BlockError::ReadOnly => self.count_and_mark(&error.to_string()),
+                _ => {}
+            }
+        }
+        self.fault(error)
+    }
+
+    fn count_and_mark(&self, error: &str) {
+        self.io_errors.fetch_add(1, Ordering::Relaxed);
+        self.mark(error);
+    }
+
+    fn mark(&self, error: &str) {
+        let mut state = self.state.lock();
+        if state.writes.error().is_none() {
+            tracing::error!(path = %self.path().display(), error, "a write has failed: the disk gets no new blocks for now");
+        }
+        state.writes.write_failed(error, STOPWATCH.now());
+    }
+
+    /// Marks a disk whose file system has stopped writing, and probes a marked one when that is due. Blocks.
+    pub(super) fn look_at_writes(&self, store: &Store) {
+        let (is_marked, is_due) = {
+            let writes = &self.state.lock().writes;
+            (writes.error().is_some(), writes.is_probe_due(STOPWATCH.now()))
+        };
+        if !is_marked && store.has_stopped_writing() {
+            self.count_and_mark("its file system rejects writes after an error");
+        } else if is_due && store.passes_probe() {
+            self.state.lock().writes.probe_succeeded(STOPWATCH.now());
+            tracing::info!(path = %self.path().display(), "a trial write has succeeded: the disk gets new blocks again");
+        } else if is_due {
+            self.state.lock().writes.probe_failed(STOPWATCH.now());
+        }
+    }
+
+    pub(crate) fn has_uncounted_changes(&self) -> bool {
+        self.store().is_ok_and(|store| store.has_uncounted_changes())
+    }
+
+    /// Blocks.
+    pub(crate) fn raise_counter(&self) {
+        if let Ok(store) = self.store()
+            && let Err(error) = store.raise_counter()
+        {
+            self.write_fault(&error);
+        }
+    }
+}

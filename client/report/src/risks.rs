@@ -1,0 +1,108 @@
+//! What a change of disks would cost in safety. Interfaces show this before they make the change.
+
+use std::collections::BTreeSet;
+
+use eggs_proto::hardware::{Hardware, Pool};
+use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
+use eggs_proto::text::count;
+use eggs_proto::{flags, policy};
+use eggs_shuckle_core::targets::{self, LossesEffect};
+use eggs_trees::policy::shortages;
+
+use crate::stranded_files;
+
+/// The effect of setting and clearing flags of disks.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct FlagChange {
+    /// The map as it would be afterwards.
+    pub after: ClusterMapReply,
+    /// Why the registry would reject the change.
+    pub refusal: Option<String>,
+    /// A sentence if the fitted layouts of `/` would survive less.
+    pub lost_protection: Option<String>,
+    /// The sentences about exact layouts that would lack disks.
+    pub shortages: Vec<String>,
+}
+
+impl FlagChange {
+    /// `policies` are those of `/`.
+    pub fn of(map: &ClusterMapReply, policies: &Policies, ids: &[u64], set: u32, clear: u32) -> FlagChange {
+        let after = targets::with_flags(map, ids, set, clear);
+        let refusal = targets::check_writes_go_on(map, &after).err().map(|error| error.message);
+        let moves_blocks = set & flags::DECOMMISSIONED != 0;
+        let mut lacking = Vec::new();
+        if moves_blocks || set & flags::NO_WRITE != 0 {
+            lacking.extend(shortages(policies, &after.block_services).iter().map(ToString::to_string));
+        }
+        if moves_blocks && lacking.is_empty() {
+            let mut leaving = after.block_services.iter().filter(|disk| ids.contains(&disk.id));
+            lacking.extend(leaving.find_map(|disk| stranded_files(&after, disk)));
+        }
+        // The target may stay as it is only because it counts a drive that is dead.
+        let of_all_files = lost_protection(map, &after, policies, true).filter(|_| moves_blocks);
+        let lost_protection = of_all_files.or_else(|| lost_protection(map, &after, policies, false));
+        FlagChange { after, refusal, lost_protection, shortages: lacking }
+    }
+
+    /// Everything that an admin should accept first.
+    pub fn risks(&self) -> Vec<String> {
+        self.shortages.iter().chain(&self.lost_protection).cloned().collect()
+    }
+}
+
+/// What an admin should accept before [`eggs_client::Client::set_losses`]: less redundancy, or less free space.
+pub fn risk_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<String> {
+    let effect = LossesEffect::of(map, losses);
+    if effect.after.parity < effect.before.parity {
+        return Some(format!("Afterwards, new files {}.", survival(effect.after.parity)));
+    }
+    // The registry rejects a change that fills the cluster, so there is nothing to accept.
+    let costs_space =
+        effect.is_increase() && effect.free_bytes_after < effect.free_bytes && !effect.fills_cluster();
+    costs_space
+        .then(|| format!("Files would survive the loss of {}, and {}.", effect.survived(), effect.cost()))
+}
+
+fn survival(parity: u32) -> String {
+    match parity {
+        0 => "have only one copy".to_owned(),
+        _ => format!("survive the loss of only {}", count(parity.into(), "drive", "drives")),
+    }
+}
+
+/// Compares the target, or else the protection that new files get from the drives that work.
+fn lost_protection(
+    map: &ClusterMapReply,
+    after: &ClusterMapReply,
+    policies: &Policies,
+    of_all_files: bool,
+) -> Option<String> {
+    let fitting = policy::fitting(policies)?;
+    let (_, usual) = policy::longest_span(policies)?;
+    let pool = Pool::of(fitting.fit(), usual.storage_class);
+    let [old, new] = [map, after].map(Hardware::of).map(|hardware| match of_all_files {
+        true => hardware.goal(pool),
+        false => hardware.protection(pool, 0),
+    });
+    let parity = new.parity.max(fitting.parity_min);
+    let outcome = match (parity < old.parity, old.survives_domain && !new.survives_domain) {
+        (true, true) if parity > 0 => format!("{}, and maybe not that of a failure domain", survival(parity)),
+        (true, _) => survival(parity),
+        (false, true) if has_shared_domain(after, pool) => {
+            "may not survive the loss of a failure domain".to_owned()
+        }
+        (false, _) => return None,
+    };
+    Some(format!("Afterwards, {} {outcome}.", if of_all_files { "files" } else { "new files" }))
+}
+
+/// Whether a failure domain has several drives. Otherwise the loss of a domain is only that of a drive.
+fn has_shared_domain(map: &ClusterMapReply, pool: Pool) -> bool {
+    let takes_blocks = |info: &&BlockServiceInfo| {
+        pool.has(info.storage_class) && flags::writable(info.flags) && !info.read_only
+    };
+    let writable = || map.block_services.iter().filter(takes_blocks);
+    let domains = BTreeSet::from_iter(writable().map(|info| &info.failure_domain));
+    domains.len() < BTreeSet::from_iter(writable().map(BlockServiceInfo::drive)).len()
+}

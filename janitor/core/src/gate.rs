@@ -1,0 +1,199 @@
+//! The gate: every step by which a janitor gives up blocks or redundancy is decided here (JA-20, ADR 0090).
+//!
+//! The janitor and the simulation both call these functions, and do nothing of the kind without their consent. Tiering and collection are
+//! different: they follow policies that people have set, and the shards check each step (TI-1, GC-4).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use eggs_proto::doubt::Destruction;
+use eggs_proto::hardware::Pool;
+use eggs_proto::{BlockServiceId, Time, backups, flags, pb};
+
+use crate::disks::{Disk, Disks, Presence};
+use crate::lost::{Limits, Verdict, Watch, silent};
+
+/// A disk is written off no sooner than this after a rebuild has become possible. The drives of an enclosure return one after the other.
+const LAST_WAIT: Duration = Duration::from_secs(60);
+
+/// Decides which disks are written off now: those of [`Watch::look`] without which a span can be rebuilt. The others are waited for.
+pub fn write_offs(
+    watch: &mut Watch,
+    map: &pb::ClusterMapReply,
+    given_up: &BTreeSet<BlockServiceId>,
+    limits: &Limits,
+    now: Time,
+) -> Verdict {
+    let disks = Disks::of(map);
+    let mut verdict = watch.look(&disks, given_up, limits, now);
+    let away = verdict.outlooks.iter().map(|outlook| BlockServiceId(outlook.block_service));
+    let classes = BTreeSet::from_iter(away.filter_map(|id| Some(disks.get(id)?.storage_class)));
+    let useful =
+        BTreeSet::from_iter(classes.into_iter().filter(|&class| can_rebuild_from(class, &disks, map)));
+    let helps = |id: &BlockServiceId| disks.get(*id).is_some_and(|disk| useful.contains(&disk.storage_class));
+    verdict.give_up.retain(helps);
+    for outlook in &mut verdict.outlooks {
+        if outlook.hold() == pb::RepairHold::None && !helps(&BlockServiceId(outlook.block_service)) {
+            outlook.set_hold(pb::RepairHold::NothingToRebuild);
+            watch.leave_time(BlockServiceId(outlook.block_service), LAST_WAIT, limits, now);
+        }
+    }
+    verdict
+}
+
+/// Whether some of the spans that may have blocks on disks of this class can be rebuilt on the disks that work.
+fn can_rebuild_from(class: u32, disks: &Disks, map: &pb::ClusterMapReply) -> bool {
+    // Below level 3 the shards do not count their spans.
+    let Some(spans) = &map.spans else { return true };
+    let counts = spans.counts.iter().flat_map(|counts| &counts.shapes);
+    let mut shapes = counts.filter_map(|count| count.shape.as_ref());
+    shapes.any(|shape| shape.pool().has(class) && can_rebuild(shape, disks))
+}
+
+fn can_rebuild(shape: &pb::Shape, disks: &Disks) -> bool {
+    let pool = if shape.is_fitted() { shape.pool() } else { Pool::Class(shape.storage_class) };
+    // A fitted span needs a drive for each block, and any other only a disk.
+    let places = |counts: fn(&Disk) -> bool| {
+        let ids =
+            disks.iter().filter(|(_, disk)| pool.has(disk.storage_class) && counts(disk)).map(|(id, _)| id.0);
+        BTreeSet::from_iter(ids.map(|id| if shape.is_fitted() { disks.drive(id) } else { id })).len()
+    };
+    let missing = places(|disk| silent(disk) || flags::is_written_off(disk.flags)).min(shape.parity as usize);
+    let blocks_left = (shape.data as usize + shape.parity as usize).saturating_sub(missing);
+    let has_space = places(|disk| disk.takes_blocks() && disk.available_bytes > 0) > 0;
+    let has_spare_place = has_space && places(Disk::takes_blocks) > blocks_left;
+    let has_narrower_layout = || disks.hardware().narrower(shape, shape.nominal_size(), 0).is_some();
+    missing > 0 && (has_spare_place || has_narrower_layout())
+}
+
+/// Whether a span may be stored again in this layout, and its present blocks be erased. It must then survive as many drives as it was
+/// written for, or else as many as the target asks for.
+pub fn allows_layout(span: &pb::Span, layout: pb::SpanLayout, disks: &Disks) -> bool {
+    disks.shape(span).is_some_and(|shape| {
+        let target = disks.hardware().goal(shape.pool()).parity;
+        shape.is_fitted() && layout.parity >= shape.spare_drives().min(target)
+    })
+}
+
+/// What happens to a block that its shard lists as garbage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Disposal {
+    /// Its disk is asked to erase it.
+    Erase,
+    /// Its disk is gone, so the shard forgets it. If the disk returns, a scrub erases the block.
+    Forget,
+    /// Its disk is away.
+    Wait,
+    /// Its disk takes no writes.
+    WaitForWrites,
+}
+
+pub fn disposal(disk: BlockServiceId, disks: &Disks) -> Disposal {
+    match disks.presence(disk) {
+        Presence::Gone => Disposal::Forget,
+        Presence::Away => Disposal::Wait,
+        Presence::Here if disks.get(disk).is_some_and(|disk| disk.read_only) => Disposal::WaitForWrites,
+        Presence::Here => Disposal::Erase,
+    }
+}
+
+/// Whether blocks that no shard knows may be erased now. In a cluster that is in doubt, it may be the shards that are wrong.
+pub fn allows_sweep(map: &pb::ClusterMapReply) -> bool {
+    !Destruction::Thinning.waits(map)
+}
+
+/// Whether the scrub of a disk may begin to erase the blocks that no shard knows. Only a backup that was made since the metadata last lost
+/// changes shows that no other backup names them. After a restore over a rival cluster, that cluster's blocks have their own sweep.
+pub fn allows_sweep_of_disk(map: &pb::ClusterMapReply) -> bool {
+    let mut places = backups::report(map).into_iter().flat_map(|report| &report.places);
+    let has_rival_blocks = map.backup_settings.as_ref().is_some_and(|settings| settings.has_rival_blocks);
+    allows_sweep(map) && !has_rival_blocks && places.any(|place| place.current_at > map.went_back_at)
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_proto::flags::{DECOMMISSIONED, LOST, WRITTEN_OFF};
+    use eggs_proto::hardware::Hardware;
+
+    use super::*;
+
+    /// Equal drives with these flags, which hold large fitted spans of one layout.
+    fn map(flags: &[u32], data: u32, parity: u32) -> pb::ClusterMapReply {
+        let disk = |(id, &flags): (u64, &u32)| pb::BlockServiceInfo {
+            id,
+            flags,
+            storage_class: 3,
+            failure_domain: id.to_string(),
+            capacity_bytes: 1 << 30,
+            available_bytes: 1 << 30,
+            ..Default::default()
+        };
+        let block_services = Vec::from_iter((1..).zip(flags).map(disk));
+        let shape =
+            pb::Shape { storage_class: 3, data, parity, fit: pb::Fit::AnyClass.into(), ..Default::default() };
+        let shapes = vec![pb::ShapeCount { shape: Some(shape), spans: 1, files: 1 }];
+        let counts = Some(pb::SpanCounts { shapes, ..Default::default() });
+        pb::ClusterMapReply {
+            layouts: Some(Hardware::new(&block_services, None).layouts()),
+            spans: Some(pb::ClusterSpans { counts, ..Default::default() }),
+            block_services,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_disk_is_written_off_only_if_a_span_can_then_be_rebuilt() {
+        for (flags, (data, parity), is_useful) in [
+            (&[LOST, 0][..], (1, 1), false),
+            (&[LOST, LOST, 0], (2, 1), false),
+            (&[LOST, LOST, 0], (1, 1), false),
+            (&[LOST, 0, 0], (2, 1), true),
+            (&[LOST, 0, 0, 0], (2, 2), true),
+            (&[LOST, LOST, 0, 0], (2, 2), false),
+            (&[LOST, LOST, 0, 0], (1, 2), true),
+            (&[LOST, 0, 0, 0], (1, 2), true),
+            (&[LOST, 0, 0], (1, 0), false),
+        ] {
+            let limits = Limits { after: Some(Duration::ZERO), ..Limits::default() };
+            let verdict = write_offs(
+                &mut Watch::default(),
+                &map(flags, data, parity),
+                &BTreeSet::new(),
+                &limits,
+                Time(1),
+            );
+            assert_eq!(
+                verdict.give_up.contains(&BlockServiceId(1)),
+                is_useful,
+                "{data}+{parity} on {flags:?}"
+            );
+            assert_eq!(verdict.outlooks[0].hold() == pb::RepairHold::None, is_useful);
+        }
+    }
+
+    #[test]
+    fn the_second_drive_of_an_enclosure_has_time_to_return() {
+        let (mut watch, limits) = (Watch::default(), Limits { apart: Duration::MAX, ..Limits::default() });
+        let mut written_off = |flags: &[u32], seconds: u64| {
+            let now = Time(seconds * 1_000_000_000);
+            write_offs(&mut watch, &map(flags, 2, 1), &BTreeSet::new(), &limits, now).give_up.len()
+        };
+        assert_eq!([1, 5000].map(|seconds| written_off(&[LOST, LOST, 0], seconds)), [0, 0]);
+        assert_eq!([5001, 5059, 5060].map(|seconds| written_off(&[LOST, 0, 0], seconds)), [0, 0, 1]);
+    }
+
+    #[test]
+    fn parity_falls_only_after_an_admin_has_lowered_the_target() {
+        let copies = crate::disks::tests::span(&[1, 2]);
+        let blocks =
+            pb::Blocks { parity: 1, fit: pb::Fit::AnyClass.into(), ..copies.blocks.clone().unwrap() };
+        let span = pb::Span { blocks: Some(blocks), storage_class: 3, ..copies };
+        let allows = |flags, parity| {
+            let layout = pb::SpanLayout { storage_class: 3, data: 1, parity };
+            allows_layout(&span, layout, &Disks::of(&map(&[flags, 0], 1, 1)))
+        };
+        let written_off = LOST | DECOMMISSIONED | WRITTEN_OFF;
+        assert!(!allows(LOST, 0) && !allows(written_off, 0) && allows(written_off, 1));
+        assert!(allows(LOST | DECOMMISSIONED, 0));
+    }
+}

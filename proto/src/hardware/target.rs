@@ -1,0 +1,236 @@
+//! The redundancy target of each pool, and how it changes when an admin adds drives or takes them away (ADR 0090).
+//!
+//! The registry's replicas call these functions when they apply a command, so a change of their results needs a new level.
+
+use std::collections::BTreeSet;
+
+use super::lanes::{AVAILABLE, CAPACITY, Measure, room};
+use super::{DOMAINS_MIN, Disk, Hardware, Pool, default_losses, drives};
+use crate::pb;
+
+/// Two drives have about the same size if the smaller one has this many percent of the larger one.
+const SIMILAR_PERCENT: u128 = 70;
+/// Capacities that differ by less than one part in this many count as equal, since file systems of equal drives differ a little.
+const EQUAL_PARTS: u64 = 100;
+/// The space that a disk would have without its blocks.
+const WITHOUT_BLOCKS: Measure = |disk| disk.available_bytes.saturating_add(disk.used_bytes);
+
+impl Pool {
+    /// As [`pb::PoolTarget`] names it.
+    fn number(self) -> u32 {
+        match self {
+            Pool::Class(class) => class,
+            Pool::Mixed => 0,
+        }
+    }
+}
+
+impl Hardware {
+    /// The number of drives that fitted spans should survive. There may be too few drives for that.
+    pub fn wanted_losses(&self, pool: Pool) -> u32 {
+        self.losses.unwrap_or_else(|| self.target(pool).losses)
+    }
+
+    pub(super) fn target(&self, pool: Pool) -> pb::PoolTarget {
+        let stored = self.targets.iter().find(|target| target.storage_class == pool.number());
+        stored.copied().unwrap_or_else(|| self.default_target(pool))
+    }
+
+    fn default_target(&self, pool: Pool) -> pb::PoolTarget {
+        let losses = default_losses(self.drives(pool));
+        pb::PoolTarget { storage_class: pool.number(), losses, former_losses: losses, ignores_domains: false }
+    }
+
+    /// The pools that have a disk or a stored target.
+    fn pools(&self) -> BTreeSet<Pool> {
+        let classes = self.disks.iter().map(|disk| disk.storage_class);
+        let numbers = classes.chain(self.targets.iter().map(|target| target.storage_class));
+        numbers.filter(|&number| number != 0).map(Pool::Class).chain([Pool::Mixed]).collect()
+    }
+
+    /// The targets of a new cluster with these drives.
+    pub fn default_targets(&self) -> Vec<pb::PoolTarget> {
+        self.pools().into_iter().map(|pool| self.default_target(pool)).collect()
+    }
+
+    /// The targets after an admin has drained or removed drives, or has put them back into use.
+    pub fn targets_after_change(&self, before: &Hardware) -> Vec<pb::PoolTarget> {
+        let target = |pool| {
+            let old = before.target(pool);
+            let allowed = default_losses(self.drives(pool));
+            let losses = match self.drives(pool).cmp(&before.drives(pool)) {
+                std::cmp::Ordering::Less => old.losses.min(allowed),
+                std::cmp::Ordering::Equal => old.losses,
+                std::cmp::Ordering::Greater => old.losses.max(old.former_losses.min(allowed)),
+            };
+            pb::PoolTarget { losses, ..old }
+        };
+        (&self.pools() | &before.pools()).into_iter().map(target).collect()
+    }
+
+    /// The targets after the disks with these ids were added to the others. Drives count by their size, also if they are away.
+    pub fn targets_after_adding(&self, added: &BTreeSet<u64>) -> Vec<pb::PoolTarget> {
+        let mut after = self.clone();
+        after.disks.iter_mut().for_each(|disk| disk.is_alive = true);
+        let mut before = after.clone();
+        before.disks.retain(|disk| !added.contains(&disk.id));
+        self.pools().into_iter().map(|pool| after.target_after_adding(&before, pool)).collect()
+    }
+
+    fn target_after_adding(&self, before: &Hardware, pool: Pool) -> pb::PoolTarget {
+        let (old, had) = (before.target(pool), before.drives(pool));
+        let allowed = default_losses(self.drives(pool));
+        if had == 0 {
+            return self.default_target(pool);
+        }
+        if self.drives(pool) == had && allowed >= old.losses {
+            return old;
+        }
+        // The directories of a single device have counted as drives until a second device came.
+        let kept = if had == 1 { u32::from(self.has_twin_of(before, pool)) } else { old.losses };
+        let held = before.capacity(pool, old);
+        let is_free = |target: &pb::PoolTarget| self.capacity(pool, *target) >= held - held / EQUAL_PARTS;
+        let target = |losses, ignores_domains| pb::PoolTarget { losses, ignores_domains, ..old };
+        let had_domains = before.places(pool, 1, &|_| true) >= DOMAINS_MIN && !old.ignores_domains;
+        let has_domains = self.places(pool, 1, &|_| true) >= DOMAINS_MIN;
+        let least = target(kept, has_domains && !had_domains);
+        let former = old.former_losses.min(allowed).max(kept);
+        let choices = [target(former, false), target(former, least.ignores_domains), target(kept, false)];
+        let chosen = choices.into_iter().find(is_free).unwrap_or(least);
+        // A former target that these drives allow, and that was too costly, must not come back by itself later.
+        let is_declined = had > 1 && chosen.losses < former;
+        let former_losses = if is_declined { chosen.losses } else { old.former_losses.max(chosen.losses) };
+        pb::PoolTarget { former_losses, ..chosen }
+    }
+
+    /// Whether one of the other drives has about the size of the only drive of `before`.
+    fn has_twin_of(&self, before: &Hardware, pool: Pool) -> bool {
+        let Some(first) = before.disks.iter().find(|disk| pool.has(disk.storage_class)) else { return false };
+        let size = |drive: &[Disk]| u128::from(room(drive, pool, CAPACITY));
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.domains().flat_map(drives).partition(|drive| drive[0].drive == first.drive);
+        let own: u128 = own.into_iter().map(size).sum();
+        others.into_iter().map(size).any(|other| own.min(other) * 100 >= own.max(other) * SIMILAR_PERCENT)
+    }
+
+    /// The bytes of large files that the empty drives would hold with this target.
+    fn capacity(&self, pool: Pool, target: pb::PoolTarget) -> u64 {
+        let hardware = Hardware { targets: vec![target], ..self.clone() };
+        hardware.data_bytes(pool, hardware.goal(pool), CAPACITY)
+    }
+
+    /// The same drives after `SetLosses`.
+    #[must_use]
+    pub fn with_losses(&self, losses: Option<u32>) -> Hardware {
+        let keeps_targets = losses.is_some() || self.targets.is_empty();
+        let targets = if keeps_targets { self.targets.clone() } else { self.default_targets() };
+        Hardware { losses, ..self.clone() }.with_targets(targets)
+    }
+
+    /// The bytes of large files that fit now.
+    pub fn free_bytes(&self, pool: Pool) -> u64 {
+        self.data_bytes(pool, self.protection(pool, 0), AVAILABLE)
+    }
+
+    /// An estimate of the bytes of large files that fit once all files meet the target of `stronger`, which has the same drives.
+    pub fn free_bytes_with(&self, stronger: &Hardware, pool: Pool) -> u64 {
+        let empty =
+            |hardware: &Hardware| hardware.data_bytes(pool, hardware.protection(pool, 0), WITHOUT_BLOCKS);
+        let stored = empty(self).saturating_sub(self.free_bytes(pool));
+        empty(stronger).saturating_sub(stored)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags;
+
+    const GIB: u64 = 1 << 30;
+
+    /// A cluster whose drives are each given by a host and a size in GiB.
+    struct Cluster {
+        disks: Vec<pb::BlockServiceInfo>,
+        targets: Vec<pb::PoolTarget>,
+    }
+
+    impl Cluster {
+        fn new(drives: &[(u32, u64)]) -> Cluster {
+            let mut cluster = Cluster { disks: Vec::new(), targets: Vec::new() };
+            drives.iter().for_each(|&(host, gib)| cluster.add(host, gib));
+            cluster.targets = cluster.hardware().default_targets();
+            cluster
+        }
+
+        fn hardware(&self) -> Hardware {
+            Hardware::new(&self.disks, None).with_targets(self.targets.clone())
+        }
+
+        fn add(&mut self, host: u32, gib: u64) {
+            let id = self.disks.len() as u64 + 1;
+            self.disks.push(pb::BlockServiceInfo {
+                id,
+                storage_class: 3,
+                failure_domain: host.to_string(),
+                capacity_bytes: gib * GIB,
+                available_bytes: gib * GIB,
+                ..Default::default()
+            });
+            self.targets = self.hardware().targets_after_adding(&[id].into());
+        }
+
+        fn set_flags(&mut self, index: usize, flags: u32) {
+            let before = self.hardware();
+            self.disks[index].flags = flags;
+            self.targets = self.hardware().targets_after_change(&before);
+        }
+
+        fn goal(&self) -> (u32, bool) {
+            let goal = self.hardware().goal(Pool::Mixed);
+            (goal.parity, goal.survives_domain)
+        }
+    }
+
+    #[test]
+    fn only_a_second_drive_of_about_the_same_size_costs_space() {
+        for (gib, parity) in [(100, 0), (300, 1), (400, 1), (500, 1), (4000, 0)] {
+            let mut cluster = Cluster::new(&[(0, 400)]);
+            cluster.add(0, gib);
+            assert_eq!(cluster.goal().0, parity, "{gib} GiB");
+        }
+        for (host, gib) in [(0, 100), (0, 400), (1, 4000)] {
+            let mut cluster = Cluster::new(&[(0, 400); 3]);
+            let before = cluster.hardware().free_bytes(Pool::Mixed);
+            cluster.add(host, gib);
+            assert_eq!(cluster.goal().0, 1);
+            assert!(cluster.hardware().free_bytes(Pool::Mixed) > before, "{gib} GiB");
+        }
+    }
+
+    #[test]
+    fn a_third_host_is_survived_only_if_that_costs_no_space() {
+        let mut cluster = Cluster::new(&[(0, 400), (0, 400), (0, 400), (1, 400), (1, 400), (1, 400)]);
+        cluster.add(2, 40);
+        assert_eq!(cluster.goal(), (2, false));
+        assert!(cluster.hardware().with_losses(None).goal(Pool::Mixed).survives_domain);
+        cluster.add(2, 1200);
+        assert_eq!(cluster.goal(), (2, true));
+    }
+
+    #[test]
+    fn a_drain_lowers_the_target_until_it_is_undone_or_the_drive_is_replaced() {
+        let mut cluster = Cluster::new(&[(0, 400); 4]);
+        cluster.set_flags(0, flags::DECOMMISSIONED | flags::WRITTEN_OFF | flags::LOST);
+        assert_eq!(cluster.goal().0, 2, "a write-off lowers nothing");
+        cluster.set_flags(0, flags::DECOMMISSIONED);
+        assert_eq!(cluster.goal().0, 1);
+        cluster.set_flags(0, 0);
+        assert_eq!(cluster.goal().0, 2);
+        cluster.set_flags(0, flags::DECOMMISSIONED);
+        cluster.add(0, 400);
+        assert_eq!(cluster.goal().0, 2);
+        cluster.set_flags(1, flags::DECOMMISSIONED);
+        cluster.add(0, 40);
+        assert_eq!(cluster.goal().0, 1, "a small drive replaces no large one");
+    }
+}

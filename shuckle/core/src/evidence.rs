@@ -1,0 +1,84 @@
+//! Follows what heartbeats prove about a disk: that it works again after a write-off, or that it is an older copy of itself (RG-46).
+
+use std::time::Duration;
+
+use eggs_machine::{TableError, Tx};
+use eggs_proto::{Time, flags, pb};
+
+use crate::disk_scrubs;
+
+/// A changed counter is logged with every heartbeat in a cluster of fewer disks than this, and a second later for each multiple of it.
+const DISKS_PER_SECOND: usize = 50;
+const COUNTER_LOGGED_WITHIN: Duration = Duration::from_secs(60);
+
+fn has_returned(row: &pb::BlockServiceRow, report: &pb::BlockServiceReport) -> bool {
+    flags::is_written_off(row.flags) && report.problem.is_empty() && !report.opening
+}
+
+/// Whether the disk was opened again, with a lower counter than it has reported before.
+pub(crate) fn went_back(before: Option<pb::DiskCounter>, now: Option<pb::DiskCounter>) -> bool {
+    before
+        .zip(now)
+        .is_some_and(|(before, now)| now.opening != before.opening && now.at_opening < before.value)
+}
+
+/// Whether the row must learn of this report. It was last logged `ago`, and the cluster has this many `disks`.
+pub(crate) fn is_worth_logging(
+    row: &pb::BlockServiceRow,
+    report: &pb::BlockServiceReport,
+    ago: Duration,
+    disks: usize,
+) -> bool {
+    let pause = Duration::from_secs((disks / DISKS_PER_SECOND) as u64).min(COUNTER_LOGGED_WITHIN);
+    let value = |counter: Option<pb::DiskCounter>| counter.map_or(0, |counter| counter.value);
+    let has_counted = value(report.counter) > value(row.counter);
+    // The first blocks end the time in which the cluster counts as new.
+    let has_first_blocks = row.blocks == 0 && report.blocks > 0;
+    has_returned(row, report) || has_first_blocks || has_counted && ago >= pause
+}
+
+/// Completes the new `row` of a disk from its `known` one and from its report.
+pub(crate) fn follow(
+    tx: &mut Tx<'_>,
+    time: Time,
+    op: &pb::PutBlockServices,
+    report: &pb::BlockServiceReport,
+    known: Option<&pb::BlockServiceRow>,
+    row: &mut pb::BlockServiceRow,
+) -> Result<(), TableError> {
+    let Some(known) = known else {
+        (row.first_boot, row.counter) = (op.boot, report.counter);
+        return Ok(());
+    };
+    row.first_boot = known.first_boot;
+    row.scrub = known.scrub;
+    row.bad_blocks = known.bad_blocks;
+    row.lost_blocks = known.lost_blocks;
+    row.unlisted_blocks = known.unlisted_blocks;
+    row.was_closed_before_upgrade = known.was_closed_before_upgrade;
+    row.counter = latest(known.counter, report.counter);
+    if has_returned(known, report) {
+        row.flags &= !(flags::DECOMMISSIONED | flags::WRITTEN_OFF);
+        disk_scrubs::start(row, pb::ScrubReason::Returned, time);
+    }
+    if op.went_back.contains(&report.id) {
+        disk_scrubs::start(row, pb::ScrubReason::WentBack, time);
+        disk_scrubs::note(tx, time, row, "disk_went_back", "is an older copy of itself: it is checked")?;
+    }
+    Ok(())
+}
+
+/// A heartbeat may arrive after a later one of the same opening.
+pub(crate) fn latest(
+    known: Option<pb::DiskCounter>,
+    reported: Option<pb::DiskCounter>,
+) -> Option<pb::DiskCounter> {
+    match (known, reported) {
+        (Some(known), Some(reported))
+            if known.opening == reported.opening && known.value > reported.value =>
+        {
+            Some(known)
+        }
+        _ => reported.or(known),
+    }
+}
