@@ -104,7 +104,7 @@ fn an_earlier_version_is_refused(hosts: &mut Hosts, old: &Path) {
     hosts.stop_host(0);
     hosts.install(0, Some(old));
     for part in REPLICATED {
-        hosts.run(0, part, &[]).refused(&["has format 6", "newer build"]);
+        hosts.run(0, part, &[]).refused(&["has format 7", "newer build"]);
     }
     hosts.install(0, None);
     hosts.launch_host(0);
@@ -123,7 +123,7 @@ fn placeholders_work(hosts: &Hosts, runtime: &Runtime) -> bool {
 
 fn until_placeholders_work(hosts: &Hosts, runtime: &Runtime) {
     until("the switch to today's level", TOO_LONG, || placeholders_work(hosts, runtime).then_some(()));
-    assert_eq!(formats(hosts), ["eggsfs 6"; 9]);
+    assert_eq!(formats(hosts), ["eggsfs 7"; 9]);
 }
 
 impl Upgrade {

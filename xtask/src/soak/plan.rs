@@ -44,6 +44,7 @@ const SIZES: &[(&str, &[Variable])] = &[
     ("^hosts::backups::(loaded|refusals)::|^hosts::crash::", &[("EGGS_TEST_ROUNDS", "20")]),
     ("^hosts::deep::", &[("EGGS_TEST_DEPTH", "1250")]),
     ("^hosts::durability::|^root::mount::model::", &[("EGGS_TEST_ROUNDS", "20")]),
+    ("^root::drives::model::", &[("EGGS_TEST_ROUNDS", "4")]),
     ("^hosts::overload::", &[("EGGS_TEST_FILES", "1000000")]),
     ("^root::heavy_crash::", &[("EGGS_TEST_ROUNDS", "3")]),
     ("^root::mount::kills::", &[("EGGS_TEST_ROUNDS", "5")]),

@@ -68,7 +68,7 @@ pub const OF_SUITE: &[Need] = &[
         what: "ext4, XFS and btrfs on loop devices",
         probe: "mkdir disk; for kind in ext4 xfs btrfs; do \
                 truncate -s 300M $kind; mkfs.$kind -q $kind; unshare --mount mount -o loop $kind disk; done",
-        tests: &["^root::file_systems::"],
+        tests: &["^root::file_systems::", "^root::drives::model::"],
     },
     Need {
         what: "mergerfs",

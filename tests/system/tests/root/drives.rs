@@ -1,5 +1,8 @@
 //! Clusters on file systems of their own, with no policy: from one drive to three hosts, and until unequal drives are full (ADR 0084).
 
+pub(super) mod health;
+mod model;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -86,7 +89,9 @@ fn layout(ctl: &Ctl, path: &str) -> String {
 
 /// What a cluster says once it is healthy.
 fn can_lose(ctl: &Ctl, what: &str) -> u64 {
-    ctl.run(["status", "--wait", "--json"]).code(0).json()["can_lose"][what].as_u64().unwrap()
+    ctl.run(["status", "--wait", "--timeout=110s", "--json"]).code(0).json()["can_lose"][what]
+        .as_u64()
+        .unwrap()
 }
 
 fn until_finding(ctl: &Ctl, kind: &str) {
@@ -136,6 +141,13 @@ fn old_files_follow_from_one_drive_to_four_and_back_to_three() {
     up.kill();
 
     let (up, ctl) = start(&data, &[drives[2].flag("0"), drives[3].flag("0")]);
+    files.until_all_are(&ctl, "3+1");
+    assert!(
+        ctl.ok("df")
+            .text()
+            .contains("`eggsctl disk set-losses auto` lets files survive the loss of 2 drives")
+    );
+    let _ = ctl.run(["disk", "set-losses", "auto"]).code(0);
     files.until_all_are(&ctl, "2+2");
     assert_eq!((can_lose(&ctl, "devices"), layout(&ctl, "/exact/f")), (1, "mirror2".to_owned()));
     ctl.ok("policy unset /exact span");
@@ -153,7 +165,7 @@ fn old_files_follow_from_one_drive_to_four_and_back_to_three() {
 
     let _ = ctl.run(["disk", "drain", "--wait", drives[3].0.join("0").to_str().unwrap()]).code(0);
     files.until_all_are(&ctl, "2+1");
-    ctl.ok("disk set-losses 2");
+    let _ = ctl.run(["disk", "set-losses", "2"]).code(0);
     files.until_all_are(&ctl, "mirror3");
     files.read(&ctl);
     ctl.assert_clean();
@@ -171,6 +183,11 @@ fn grow_and_lose_the_first(up: Up, drives: &[Drive], files: &mut Files) {
         Process::spawn(&name, host.arg(format!("--peers={},{}", up.address(), addresses[number])))
     });
     let ctl = ctl_of(format!("{},{}", up.address(), addresses[0]), &data);
+    until("the new drives", TOO_LONG, || {
+        let listed = ctl.run(["disk", "ls", "--json"]).json();
+        let is_measured = |disk: &&serde_json::Value| disk["host"] != "host-1" && disk["capacity_bytes"] != 0;
+        (listed.as_array()?.iter().filter(is_measured).count() == 2).then_some(())
+    });
     until("three hosts", TOO_LONG, || {
         (ctl.run(["shard", "set-replicas", "3"]).code == Some(0)).then_some(())
     });

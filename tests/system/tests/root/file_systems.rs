@@ -13,6 +13,8 @@ use eggs_tests::{
     runtime, scratch, until,
 };
 
+use super::drives::health::{copy_disk, listed};
+
 const MIB: u64 = 1 << 20;
 /// Segments on a drive of this size have 64 MiB, so the tests do not fill one.
 const DRIVE_BYTES: u64 = 4096 * MIB;
@@ -40,6 +42,7 @@ on_each_file_system!(
     a_purge_frees_the_space_that_it_reports,
     shared_storage_is_counted_once_without_device_nodes,
     a_full_drive_rejects_files_until_a_purge,
+    a_drive_that_returns_as_an_older_copy_is_repaired,
 );
 
 fn disk_flag(directory: &Path, class: &str) -> String {
@@ -229,6 +232,76 @@ fn a_full_drive_rejects_files_until_a_purge(file_system: FileSystem) {
     put(3).ok();
     assert!(ctl.ok("cat /3").stdout == contents);
     assert_is_stored(&ctl, folder, "files");
+}
+
+/// Two drives of a mirror, and their disks.
+fn mirror(file_system: FileSystem, folder: &Path) -> ([LoopDrive; 2], [PathBuf; 2], Up) {
+    let drives = ["a", "b"].map(|name| LoopDrive::mount(file_system, &folder.join(name), 512 * MIB));
+    let disks = drives.each_ref().map(|drive| drive.make_directory("disk"));
+    let up = start(&folder.join("data"), &disks.each_ref().map(|disk| disk_flag(disk, "HDD")));
+    (drives, disks, up)
+}
+
+fn until_state(ctl: &Ctl, disk: &Path, state: &str) {
+    until(state, TOO_LONG, || (listed(ctl, disk)["state"] == state).then_some(()));
+}
+
+fn a_drive_that_returns_as_an_older_copy_is_repaired(file_system: FileSystem) {
+    let scratch = scratch();
+    let folder = scratch.path();
+    let (drives, disks, up) = mirror(file_system, folder);
+    let ctl = up.ctl();
+    put_tree(&ctl, folder, "before", &[20_000, 400_000]);
+    copy_disk(&disks[0], &folder.join("copy"));
+    put_tree(&ctl, folder, "after", &[20_000, 400_000]);
+    up.stop();
+    copy_disk(&folder.join("copy"), &disks[0]);
+    drives[0].unplug();
+
+    let up = start(&folder.join("data"), &[]);
+    let ctl = up.ctl();
+    until_state(&ctl, &disks[0], "lost");
+    drives[0].plug_in("rw");
+    let _ = ctl.run(["status", "--wait"]).code(0);
+    drives[1].unplug();
+    until_state(&ctl, &disks[1], "lost");
+    assert_is_stored(&ctl, folder, "before");
+    assert_is_stored(&ctl, folder, "after");
+}
+
+/// Since Linux 6.12, ext4 stays mounted for writing after such an error.
+#[test]
+fn an_ext4_that_stops_writing_is_named_and_still_read() {
+    let scratch = scratch();
+    let folder = scratch.path();
+    let (drives, disks, up) = mirror(FileSystem::Ext4, folder);
+    put_tree(&up.ctl(), folder, "before", &[400_000]);
+    let remounted =
+        Command::new("mount").args(["-o", "remount,errors=remount-ro"]).arg(drives[0].path()).status();
+    assert!(remounted.unwrap().success());
+    fs::write(format!("/sys/fs/ext4/{}/trigger_fs_error", drives[0].device_name()), "test").unwrap();
+
+    let assert_is_named = |ctl: &Ctl| {
+        until("a finding", TOO_LONG, || {
+            let status = ctl.run(["status"]).text();
+            (status.contains("read-only") && status.contains(disks[0].to_str().unwrap())).then_some(())
+        });
+        let _ = ctl.run(["verify", "-r", "/"]).code(0);
+    };
+    assert_is_named(&up.ctl());
+    // Earlier kernels set the flag of the mount, which is not an error of the disk.
+    if !rustix::fs::statvfs(drives[0].path()).unwrap().f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY)
+    {
+        let metrics = eggs_tests::get(up.address(), "/metrics").body;
+        let mut errors = metrics.lines().filter(|line| line.starts_with("eggs_disk_io_errors_total"));
+        assert!(errors.any(|line| !line.ends_with(" 0")), "{metrics}");
+    }
+    let put =
+        || (up.ctl().run_with(["put", "-", "/after"], &bytes(400_000, 1)).code == Some(0)).then_some(());
+    until("a write to the other drive", TOO_LONG, put);
+    up.stop();
+    let up = start(&folder.join("data"), &[]);
+    assert_is_named(&up.ctl());
 }
 
 /// A mergerfs, which stays mounted until this is dropped.

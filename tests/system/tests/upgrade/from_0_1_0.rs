@@ -28,7 +28,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         assert_eq!(formats(&upgrade.hosts), ["eggsfs 2"; 9], "until here every host can go back");
         upgrade.install(2, None);
         upgrade.runtime.block_on(async { until_upgraded(&upgrade.hosts.client().await).await });
-        assert_eq!(formats(&upgrade.hosts), ["eggsfs 6"; 9]);
+        assert_eq!(formats(&upgrade.hosts), ["eggsfs 7"; 9]);
         upgrade.goes_on();
         upgrade.compare_replicas();
         upgrade.finish();

@@ -52,7 +52,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         fill(&old_ctl, "/after");
 
         let mut hosts = upgrade.finish();
-        assert_eq!(formats(&hosts), ["eggsfs 6"; 9]);
+        assert_eq!(formats(&hosts), ["eggsfs 7"; 9]);
         an_earlier_version_is_refused(&mut hosts, old);
         for directory in ["/before", "/mixed", "/after"] {
             assert_filled(&ctl, directory);

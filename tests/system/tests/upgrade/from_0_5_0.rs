@@ -1,11 +1,12 @@
-//! The upgrade from 0.5.0. Both versions have level 5, so all features work while versions are mixed, and a host can return to 0.5.0
-//! even after the last one was upgraded.
+//! The upgrade from 0.5.0. A host can return to 0.5.0 until the last one is upgraded, and the cluster then switches to level 6.
 
 use eggs_daemon::VERSION;
 use eggs_proto::limits::LEVEL_DRIVES;
-use eggs_tests::{Ctl, runtime, until_level};
+use eggs_tests::{
+    Ctl, Process, TOO_LONG, Up, bytes, old_programs, runtime, scratch, until, until_level, until_upgraded,
+};
 
-use super::{Upgrade, create_closed, formats, from_0_4_0, with_release};
+use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, from_0_4_0, with_release};
 
 /// Fills a new directory with features that the load does not use. Since 0.5.0, a version stays at its key when its file is moved.
 fn fill(ctl: &Ctl, directory: &str) {
@@ -38,19 +39,50 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         fill(&ctl, "/mixed");
         upgrade.install(1, None);
         upgrade.compare_replicas();
+        assert_eq!(formats(&upgrade.hosts), ["eggsfs 6"; 9], "until here every host can go back");
+        upgrade.install(0, Some(old));
         upgrade.install(2, None);
+        upgrade.compare_replicas();
+        upgrade.install(0, None);
+        upgrade.runtime.block_on(async { until_upgraded(&upgrade.hosts.client().await).await });
+        upgrade.goes_on();
         fill(&ctl, "/upgraded");
         fill(&old_ctl, "/after");
 
-        assert_eq!(formats(&upgrade.hosts), ["eggsfs 6"; 9], "every host can still go back");
-        upgrade.install(0, Some(old));
-        upgrade.compare_replicas();
-        upgrade.install(0, None);
-
-        let _hosts = upgrade.finish();
+        let mut hosts = upgrade.finish();
+        assert_eq!(formats(&hosts), ["eggsfs 7"; 9]);
+        an_earlier_version_is_refused(&mut hosts, old);
         for directory in ["/before", "/mixed", "/upgraded", "/after"] {
             assert_filled(&ctl, directory);
             assert_filled(&old_ctl, directory);
         }
     });
+}
+
+/// 0.5.0 closed a disk for good after it had been away, and called one copy of each file healthy.
+#[test]
+fn a_mirror_that_0_5_0_has_ended_is_reported_and_restored() {
+    let folder = scratch();
+    let (data, contents) = (folder.path().join("data"), bytes(700_000, 1));
+    let old = eggs_tests::measured_program(&old_programs("0.5.0").join("eggsctl"));
+    let mut command = Up::command_of(old, &data, &["--disks", "2", "--lost-after", "1s"]);
+    let up = Up::ready(Process::spawn("up", &mut command), &data);
+    let ctl = up.ctl();
+    ctl.run_with(["put", "-", "/f"], &contents).ok();
+    let (disk, aside) = (eggs_tests::default_disks(&data).remove(0), folder.path().join("aside"));
+    std::fs::rename(&disk, &aside).unwrap();
+    let parity = |ctl: &Ctl| ctl.ok("stat --json /f").json()["spans"][0]["parity"].clone();
+    until("one copy", TOO_LONG, || (parity(&ctl) == 0).then_some(()));
+    std::fs::rename(&aside, &disk).unwrap();
+    let _ = ctl.run(["status", "--wait"]).code(0);
+    up.stop();
+
+    let up = Up::start(&data);
+    let ctl = up.ctl();
+    let status = ctl.run(["status", "--check"]).code(1).text();
+    let command = status.split('`').find_map(|part| part.strip_prefix("eggsctl disk drain --undo"));
+    ctl.ok(&format!("disk drain --undo{}", command.expect(&status)));
+    let _ = ctl.run(["status", "--wait"]).code(0);
+    assert_eq!(parity(&ctl), 1);
+    assert!(ctl.ok("cat /f").stdout == contents);
 }

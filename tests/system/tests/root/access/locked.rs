@@ -52,7 +52,8 @@ fn lock(admin: &Ctl, ann: &Ctl) {
 /// The requests to the registry that a lock keeps from a login.
 async fn attack_registry(thief: &Plain, client: &Client, directory: InodeId) {
     let disk = client.cluster_map().await.unwrap().block_services[0].id;
-    let flag = |set| Op::SetFlags(pb::SetFlags { block_services: vec![disk], set, clear: 0 });
+    let flag =
+        |set| Op::SetFlags(pb::SetFlags { block_services: vec![disk], set, clear: 0, ..Default::default() });
     let delete = pb::DeletePin { name: "safe".to_owned(), directory: directory.0, ..Default::default() };
     let export = pb::Export { directory: directory.0, bucket: "s3://b".to_owned(), ..Default::default() };
     let remove_bucket = pb::change_backups::Change::RemoveBucket(true);

@@ -79,6 +79,7 @@ impl Requests {
                 block_services: self.many(Self::u64),
                 set: self.u32(),
                 clear: self.u32(),
+                ..Default::default()
             }),
             4 => Op::RegisterStore(pb::RegisterStore {
                 id: self.u64(),

@@ -1,0 +1,171 @@
+//! The everyday events of hardware after which `healthy` must stay true (ADR 0090).
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use eggs_tests::{Ctl, TOO_LONG, Up, bytes, flip_block, run, scratch, stored_blocks, until};
+use serde_json::Value;
+
+use super::{Drive, Files, LARGE_BYTES, can_lose, layout, start, take_away, until_finding};
+
+/// The janitor's patience and pauses, shortened to seconds.
+pub(super) const EAGER: [&str; 2] = ["--lost-after=1s", "--garbage-interval=1s"];
+
+fn start_on<const N: usize>(folder: &Path, drives: &[Drive; N]) -> (Up, Ctl) {
+    let flags = drives.iter().map(|drive| drive.flag("0")).chain(EAGER.map(str::to_owned));
+    start(&folder.join("data"), &Vec::from_iter(flags))
+}
+
+fn mount_drives<const N: usize>(folder: &Path, mib: [u64; N]) -> [Drive; N] {
+    std::array::from_fn(|number| Drive::mount(folder.join(number.to_string()), mib[number]))
+}
+
+fn disk_of(drive: &Drive) -> PathBuf {
+    drive.0.join("0")
+}
+
+pub(crate) fn listed(ctl: &Ctl, disk: &Path) -> Value {
+    let disks = ctl.ok("disk ls --json").json();
+    disks.as_array().unwrap().iter().find(|listed| listed["path"] == disk.to_str().unwrap()).unwrap().clone()
+}
+
+/// Makes `to` an exact copy of the directory `from`, which may be in use.
+pub(crate) fn copy_disk(from: &Path, to: &Path) {
+    let mut rsync = Command::new("rsync");
+    let copied = run(rsync.args(["-a", "--checksum", "--delete"]).arg(from.join("")).arg(to), b"", TOO_LONG);
+    // The code 24 means that a file has vanished.
+    assert!(matches!(copied.code, Some(0 | 24)), "{}", copied.stderr);
+}
+
+#[test]
+fn drives_that_return_are_used_again_and_lose_no_space() {
+    let folder = scratch();
+    let (drives, mut files) = (mount_drives(folder.path(), [256; 3]), Files::default());
+    let (up, ctl) = start_on(folder.path(), &drives);
+    assert_eq!(files.add_two(&ctl), "2+1");
+
+    let away = take_away(&ctl, &drives[..2]);
+    until("the janitor's decision", TOO_LONG, || {
+        listed(&ctl, &disk_of(&drives[0]))["repair"]
+            .as_str()?
+            .contains("nothing can be rebuilt")
+            .then_some(())
+    });
+    let advice = ctl.run(["doctor"]).code(1).text();
+    assert!(advice.contains("used again without a command") && !advice.contains("disk replace"), "{advice}");
+    drop(away);
+    assert_eq!((can_lose(&ctl, "devices"), layout(&ctl, "/0")), (1, "2+1".to_owned()));
+
+    let old_blocks = Vec::from_iter(stored_blocks(&disk_of(&drives[0])).into_iter().map(|block| block.id));
+    let away = take_away(&ctl, &drives[..1]);
+    files.until_all_are(&ctl, "mirror2");
+    assert_eq!(can_lose(&ctl, "devices"), 1);
+    assert!(listed(&ctl, &disk_of(&drives[0]))["flags"].to_string().contains("WRITTEN_OFF"));
+    up.stop();
+    let (_up, ctl) = start(&folder.path().join("data"), &EAGER.map(str::to_owned));
+    drop(away);
+    files.until_all_are(&ctl, "2+1");
+    until("the end of the scrub", TOO_LONG, || {
+        listed(&ctl, &disk_of(&drives[0]))["scrub"].is_null().then_some(())
+    });
+    until("the erasure of the blocks that were rebuilt elsewhere", TOO_LONG, || {
+        // The small file may never have had a block there.
+        stored_blocks(&disk_of(&drives[0])).iter().all(|block| !old_blocks.contains(&block.id)).then_some(())
+    });
+    assert_eq!(can_lose(&ctl, "devices"), 1);
+    ctl.ok("verify -r /");
+    files.read(&ctl);
+}
+
+#[test]
+fn an_older_copy_of_a_drive_does_not_count_until_it_is_repaired() {
+    let folder = scratch();
+    let (drives, mut files) = (mount_drives(folder.path(), [256; 3]), Files::default());
+    let (up, ctl) = start_on(folder.path(), &drives);
+    files.add_two(&ctl);
+    let copy = folder.path().join("copy");
+    copy_disk(&disk_of(&drives[0]), &copy);
+    files.add_two(&ctl);
+    up.stop();
+    copy_disk(&copy, &disk_of(&drives[0]));
+
+    let (up, ctl) = start(&folder.path().join("data"), &["--no-janitor".to_owned()]);
+    until_finding(&ctl, "disk_unverified");
+    let counted = || ctl.run(["status", "--json"]).json()["can_lose"]["devices"].as_u64();
+    assert_eq!(until("the counts", TOO_LONG, counted), 0);
+    up.kill();
+
+    let (_up, ctl) = start_on(folder.path(), &drives);
+    assert_eq!(can_lose(&ctl, "devices"), 1);
+    let _away = take_away(&ctl, &drives[1..2]);
+    files.read(&ctl);
+}
+
+#[test]
+fn a_scrub_of_one_drive_finds_a_loss_that_stays_on_record_until_it_is_purged() {
+    let folder = scratch();
+    let drives = mount_drives(folder.path(), [256]);
+    let disk = disk_of(&drives[0]);
+    let (up, ctl) = start_on(folder.path(), &drives);
+    ctl.run_with(["put", "-", "/f"], &bytes(LARGE_BYTES, 1)).ok();
+    flip_block(&stored_blocks(&disk)[0]);
+    let scrubbed = ctl.run(["scrub", "--wait", disk.to_str().unwrap()]).code(0).text();
+    assert!(scrubbed.contains("all blocks are checked") && scrubbed.contains("1 bad block"), "{scrubbed}");
+    until("the verdict", TOO_LONG, || {
+        let status = ctl.run(["status", "--json"]).json()["reasons"].to_string();
+        (status.contains("data_lost") && !status.contains("bad_blocks")).then_some(())
+    });
+    up.kill();
+
+    let (up, ctl) = start(&folder.path().join("data"), &["--no-janitor".to_owned()]);
+    assert!(ctl.run(["status", "--json"]).json()["reasons"].to_string().contains("data_lost"));
+    let advice = ctl.run(["doctor"]).code(1).text();
+    assert!(advice.contains("eggsctl purge") && !advice.contains("bring back"), "{advice}");
+    up.stop();
+
+    let (_up, ctl) = start_on(folder.path(), &drives);
+    ctl.run_with(["put", "-", "/f"], &bytes(LARGE_BYTES, 1)).ok();
+    let _ = ctl.run(["purge", "--yes", "/f"]).code(0);
+    let _ = ctl.run(["status", "--wait"]).code(0);
+}
+
+#[test]
+fn a_small_drive_adds_space_and_commands_that_cost_safety_ask_first() {
+    let folder = scratch();
+    let [a, b, c, small] = mount_drives(folder.path(), [128, 128, 128, 16]);
+    let (drives, mut files) = ([a, b, c], Files::default());
+    let (up, ctl) = start_on(folder.path(), &drives);
+    files.add_two(&ctl);
+    let free_bytes = |ctl: &Ctl| ctl.ok("df --json").json()["can_store"]["bytes"].as_u64().unwrap();
+    can_lose(&ctl, "devices");
+    let before = free_bytes(&ctl);
+    up.stop();
+    let (_up, ctl) = start(&folder.path().join("data"), &[small.flag("0")]);
+    assert_eq!(can_lose(&ctl, "devices"), 1);
+    assert!(free_bytes(&ctl) > before);
+    let offer = ctl.run(["doctor"]).text();
+    assert!(offer.contains("loss of 2 drives: the free space would fall from"), "{offer}");
+
+    let paths =
+        [&drives[0], &drives[1], &drives[2], &small].map(|drive| disk_of(drive).display().to_string());
+    ctl.refused(&format!("disk drain --yes {}", paths.join(" ")), &["stop all writes"]);
+    let drain = format!("disk drain {}", paths[1..].join(" "));
+    for (command, answer, code) in
+        [(&drain[..], "n\n", 1), ("disk set-losses 0", "\n", 1), (&drain, "y\n", 0)]
+    {
+        assert_eq!(can_lose(&ctl, "devices"), 1);
+        let asked = at_terminal(&ctl, command, answer).code(code).text();
+        assert!(asked.contains("only one copy") && asked.contains("Go on?"), "{asked}");
+    }
+    files.until_all_are(&ctl, "mirror1");
+}
+
+fn at_terminal(ctl: &Ctl, words: &str, typed: &str) -> eggs_tests::Outcome {
+    let eggsctl = ctl.command(words.split(' '));
+    let line =
+        std::iter::once(eggsctl.get_program()).chain(eggsctl.get_args()).map(|word| word.to_str().unwrap());
+    let mut script = Command::new("script");
+    script.args(["-qec", &Vec::from_iter(line).join(" "), "/dev/null"]);
+    script.envs(eggsctl.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    run(&mut script, typed.as_bytes(), TOO_LONG)
+}

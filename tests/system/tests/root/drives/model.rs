@@ -1,0 +1,337 @@
+//! Draws drives and a history of their events, and compares `healthy`, `can lose` and `df` of a real cluster with the truth after each
+//! event. The truth is found by having every block read, by taking drives away, and by writing.
+//!
+//! `EGGS_TEST_ROUNDS` sets how often each kind of event happens.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use eggs_client::upkeep::{BlockVerdict, Upkeep};
+use eggs_client::{Client, ClusterSecret, Options};
+use eggs_daemon::Secret;
+use eggs_proto::pb;
+use eggs_tests::{
+    Ctl, FileSystem, LoopDrive, TOO_LONG, Up, bytes, flip_block, rng, rounds, run, runtime, scratch,
+    stored_blocks, until,
+};
+use rand::Rng;
+use rand::seq::{IndexedRandom, SliceRandom};
+
+use super::health::{EAGER, copy_disk, listed};
+use super::{Drive, Files, LARGE_BYTES, MIB, start};
+
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Unplug,
+    Return,
+    FailWrites,
+    RollBack,
+    Corrupt,
+    Add,
+    Drain,
+    Restart,
+}
+
+struct Slot {
+    /// Hides the drive while it is unplugged. It is dropped first.
+    cover: Option<Drive>,
+    drive: LoopDrive,
+    mib: u64,
+    fails_writes: bool,
+    is_drained: bool,
+}
+
+impl Slot {
+    fn disk(&self) -> PathBuf {
+        self.drive.path().join("disk")
+    }
+
+    fn flag(&self) -> String {
+        format!("--disk={}:HDD", self.disk().display())
+    }
+
+    fn takes_blocks(&self) -> bool {
+        self.cover.is_none() && !self.fails_writes && !self.is_drained
+    }
+
+    fn unplug(&mut self, ctl: &Ctl) {
+        self.cover.get_or_insert_with(|| Drive::mount(self.drive.path().to_owned(), 1));
+        until("the drive is lost", TOO_LONG, || (listed(ctl, &self.disk())["state"] == "lost").then_some(()));
+    }
+
+    fn plug_in(&mut self, ctl: &Ctl) {
+        self.cover = None;
+        until("the drive is back", TOO_LONG, || (listed(ctl, &self.disk())["problem"] == "").then_some(()));
+    }
+
+    /// ext4 rejects writes to immutable files, also if they are open already.
+    fn set_failing(&mut self, fails_writes: bool) {
+        let mut chattr = Command::new("chattr");
+        chattr.args(["-R", "-f", if fails_writes { "+i" } else { "-i" }]).arg(self.disk().join("segments"));
+        // It fails if a segment is removed meanwhile, which does no harm.
+        let _ = run(&mut chattr, b"", TOO_LONG);
+        self.fails_writes = fails_writes;
+    }
+}
+
+struct Site {
+    up: Option<Up>,
+    ctl: Ctl,
+    slots: Vec<Slot>,
+    folder: PathBuf,
+    files: Files,
+    /// The least number of losses that the admin has asked for.
+    target: i64,
+}
+
+/// The losses of a new cluster, by the table in the manual.
+fn table(drives: usize) -> i64 {
+    [0, 0, 1, 1].get(drives).copied().unwrap_or(2)
+}
+
+fn new_slot(folder: &Path, number: usize, rng: &mut impl Rng) -> Slot {
+    let mib = *[256, 256, 512].choose(rng).unwrap();
+    let drive = LoopDrive::mount(FileSystem::Ext4, &folder.join(number.to_string()), mib * MIB);
+    drive.make_directory("disk");
+    Slot { cover: None, drive, mib, fails_writes: false, is_drained: false }
+}
+
+#[test]
+fn health_is_true_after_every_event_of_the_hardware() {
+    use Event::{Add, Corrupt, Drain, FailWrites, Restart, Return, RollBack, Unplug};
+    let (folder, mut rng) = (scratch(), rng("hardware"));
+    let slots =
+        Vec::from_iter((0..rng.random_range(2..=4)).map(|number| new_slot(folder.path(), number, &mut rng)));
+    let flags = Vec::from_iter(slots.iter().map(Slot::flag).chain(EAGER.map(str::to_owned)));
+    let (up, ctl) = start(&folder.path().join("data"), &flags);
+    let (target, folder) = (table(slots.len()), folder.path().to_owned());
+    let mut site = Site { up: Some(up), ctl, slots, folder, files: Files::default(), target };
+    site.files.add_two(&site.ctl);
+    let mut events =
+        [Unplug, Return, FailWrites, RollBack, Corrupt, Add, Drain, Restart].repeat(rounds(1) as usize);
+    events.shuffle(&mut rng);
+    for event in events {
+        let index = rng.random_range(0..site.slots.len());
+        println!("{event:?}: drive {index} of {}", site.slots.len());
+        site.apply(event, index, &mut rng);
+        site.check(&mut rng);
+    }
+    site.check_recovery();
+}
+
+impl Site {
+    fn apply(&mut self, event: Event, index: usize, rng: &mut impl Rng) {
+        // Only a drive that works is damaged, and only while all files can do without it.
+        let may_damage = self.slots[index].takes_blocks() && self.spare() > 0;
+        let is_needed = self.slots.iter().filter(|slot| slot.cover.is_none()).count() == 1;
+        match event {
+            Event::Unplug if !is_needed => self.slots[index].unplug(&self.ctl),
+            Event::Return => self.bring_all_back(),
+            Event::FailWrites if self.slots[index].takes_blocks() => self.fail_writes(index),
+            Event::RollBack if may_damage => self.roll_back(index),
+            Event::Corrupt if may_damage => self.corrupt(index, rng),
+            Event::Add => self.add(rng),
+            Event::Drain if self.intended().count() > 1 => self.drain(index),
+            _ => {
+                self.up.take().unwrap().kill();
+                self.start(None);
+            }
+        }
+    }
+
+    fn start(&mut self, new_disk: Option<String>) {
+        let flags = Vec::from_iter(EAGER.map(str::to_owned).into_iter().chain(new_disk));
+        let (up, ctl) = start(&self.folder.join("data"), &flags);
+        (self.up, self.ctl) = (Some(up), ctl);
+    }
+
+    fn intended(&self) -> impl Iterator<Item = &Slot> {
+        self.slots.iter().filter(|slot| !slot.is_drained)
+    }
+
+    fn bring_all_back(&mut self) {
+        for slot in &mut self.slots {
+            slot.cover = None;
+            slot.set_failing(false);
+            slot.plug_in(&self.ctl);
+            until("a probe", TOO_LONG, || {
+                (listed(&self.ctl, &slot.disk())["read_only"] == false).then_some(())
+            });
+        }
+    }
+
+    /// Stores a file if that is possible.
+    fn put(&mut self) -> bool {
+        let contents = bytes(LARGE_BYTES, self.files.0.len() as u64);
+        let path = format!("/{}", self.files.0.len());
+        let is_stored = self.ctl.run_with(["put", "--timeout", "5s", "-", &path], &contents).code == Some(0);
+        self.files.0.extend(is_stored.then_some(contents));
+        is_stored
+    }
+
+    fn fail_writes(&mut self, index: usize) {
+        self.slots[index].set_failing(true);
+        let disk = self.slots[index].disk();
+        let listed = until("a failed write", TOO_LONG, || {
+            self.put();
+            Some(listed(&self.ctl, &disk)).filter(|listed| listed["read_only"] == true)
+        });
+        assert!(listed["io_errors"].as_u64() > Some(0) && listed["write_error"].is_string(), "{listed}");
+        let status = self.ctl.run(["status"]).text();
+        assert!(status.contains("degraded") && status.contains(disk.to_str().unwrap()), "{status}");
+    }
+
+    fn roll_back(&mut self, index: usize) {
+        let (disk, copy) = (self.slots[index].disk(), self.folder.join("copy"));
+        copy_disk(&disk, &copy);
+        self.put();
+        let is_harmless = self.spare() > 0;
+        self.up.take().unwrap().stop();
+        if is_harmless {
+            copy_disk(&copy, &disk);
+        }
+        self.start(None);
+    }
+
+    fn corrupt(&mut self, index: usize, rng: &mut impl Rng) {
+        let disk = self.slots[index].disk();
+        // The janitor must not erase or move the block meanwhile.
+        self.up.take().unwrap().stop();
+        stored_blocks(&disk).choose(rng).into_iter().for_each(flip_block);
+        self.start(None);
+        let _ = self.ctl.run(["scrub", "--wait", disk.to_str().unwrap()]).code(0);
+    }
+
+    fn can_store(&self, field: &str) -> u64 {
+        self.ctl.run(["df", "--json"]).code(0).json()["can_store"][field].as_u64().unwrap()
+    }
+
+    fn add(&mut self, rng: &mut impl Rng) {
+        let before = self.can_store("capacity_bytes");
+        let is_whole = self.intended().all(Slot::takes_blocks);
+        self.slots.push(new_slot(&self.folder, self.slots.len(), rng));
+        self.up.take().unwrap().stop();
+        self.start(self.slots.last().map(Slot::flag));
+        let sizes = Vec::from_iter(self.intended().map(|slot| slot.mib));
+        if sizes.len() == 2 && sizes[0] == sizes[1] {
+            self.target = 1;
+        } else if is_whole {
+            let after = self.can_store("capacity_bytes");
+            assert!(
+                after >= before - before / 100,
+                "a new drive has shrunk the cluster from {before} to {after}"
+            );
+        }
+    }
+
+    fn drain(&mut self, index: usize) {
+        let mut working = self.slots.iter().enumerate().filter(|(_, slot)| slot.takes_blocks());
+        if working.all(|(other, _)| other == index) {
+            return;
+        }
+        let _ = self.ctl.run(["disk", "drain", "--yes", self.slots[index].disk().to_str().unwrap()]).code(0);
+        self.slots[index].is_drained = true;
+        self.target = self.target.min(table(self.intended().count()));
+    }
+
+    /// How many more drives the weakest span can lose, after all blocks were read.
+    fn spare(&self) -> i64 {
+        runtime().block_on(async {
+            let up = self.up.as_ref().unwrap();
+            let secret = ClusterSecret::new(Secret::load(&up.data().join("secret")).unwrap().to_bytes());
+            let client =
+                Client::connect(Options { secret: Some(secret), ..Options::new(up.address().to_string()) })
+                    .await
+                    .unwrap();
+            let mut least = i64::MAX;
+            for number in 0..self.files.0.len() {
+                let file = client.stat(format!("/{number}")).await.unwrap().inode;
+                // The janitor may replace the blocks meanwhile.
+                least = least.min(loop {
+                    let spans = client.spans(file).await.unwrap();
+                    let expected = |(block, size): (&pb::Block, u32)| {
+                        let &pb::Block { block_service, block, crc, .. } = block;
+                        pb::ExpectedBlock { block_service, block, size, crc }
+                    };
+                    let verdicts = Upkeep::new(&client)
+                        .check_blocks(spans[0].sized_blocks().map(expected).collect())
+                        .await;
+                    let right = spans[0]
+                        .all_blocks()
+                        .zip(verdicts)
+                        .filter(|(_, verdict)| *verdict == BlockVerdict::Right);
+                    let drives = BTreeSet::from_iter(right.map(|(block, _)| block.block_service));
+                    if client.spans(file).await.unwrap() == spans {
+                        break drives.len() as i64 - i64::from(spans[0].blocks.as_ref().unwrap().data);
+                    }
+                });
+            }
+            least
+        })
+    }
+
+    /// The janitor only improves the truth meanwhile, so the claims are read first.
+    fn check(&mut self, rng: &mut impl Rng) {
+        let (status, claimed) = until("the counts", TOO_LONG, || {
+            let status = self.ctl.run(["status", "--check", "--json"]).json();
+            let is_starting = status["reasons"].to_string().contains("checking_shards");
+            status["can_lose"]["devices"].as_i64().filter(|_| !is_starting).map(|claimed| (status, claimed))
+        });
+        let (is_healthy, spare) = (status["health"] == "healthy", self.spare());
+        println!("can lose {claimed}, truly {spare}, target {}: {}", self.target, status["reasons"]);
+        assert!(!is_healthy || spare >= self.target, "{status}");
+        assert!(claimed <= spare.max(0), "{status}");
+
+        let mut present = Vec::from_iter(self.slots.iter().filter(|slot| slot.cover.is_none()));
+        present.shuffle(rng);
+        let taken =
+            Vec::from_iter(present.iter().take(claimed as usize).map(|slot| slot.drive.path().to_owned()));
+        let is_taken = |slot: &&mut Slot| taken.iter().any(|path| path == slot.drive.path());
+        self.slots.iter_mut().filter(is_taken).for_each(|slot| slot.unplug(&self.ctl));
+        if spare >= 0 {
+            self.files.read(&self.ctl);
+        }
+        self.slots.iter_mut().filter(is_taken).for_each(|slot| slot.plug_in(&self.ctl));
+
+        if is_healthy || self.slots.iter().any(Slot::takes_blocks) {
+            // The shards learn of the drives a moment after the registry.
+            until("a write", TOO_LONG, || self.put().then_some(()));
+        }
+    }
+
+    /// Once all drives work again, the cluster heals without a command, and holds what `df` says.
+    fn check_recovery(&mut self) {
+        self.bring_all_back();
+        let _ = self.ctl.run(["status", "--wait", "--timeout=110s"]).code(0);
+        assert!(self.spare() >= self.target);
+        self.files.read(&self.ctl);
+        for slot in &self.slots {
+            slot.drive.fill(
+                eggs_blockd_core::admission::reserve(slot.drive.capacity_bytes()) + slot.mib / 16 * MIB,
+            );
+        }
+        let claimed = until("the reports of the fuller drives", TOO_LONG, || {
+            let is_reported = |slot: &Slot| {
+                listed(&self.ctl, &slot.disk())["available_bytes"].as_u64() < Some(slot.mib / 8 * MIB)
+            };
+            self.slots.iter().all(is_reported).then(|| self.can_store("bytes"))
+        });
+        let contents = bytes(2 * MIB as usize, 1);
+        let stored = runtime().block_on(async {
+            let (client, mut stored) = (self.up.as_ref().unwrap().client().await, 0);
+            loop {
+                match client
+                    .put(format!("/full{stored}"), &mut &contents[..], &Default::default(), &mut |_| {})
+                    .await
+                {
+                    Ok(_) => stored += 2 * MIB,
+                    Err(error) if error.is_full() => return stored,
+                    Err(error) => panic!("{error}"),
+                }
+            }
+        });
+        // Garbage that is erased meanwhile makes more space.
+        assert!(stored + (8 * MIB).max(claimed / 8) >= claimed, "{stored} stored, {claimed} claimed");
+    }
+}
