@@ -184,7 +184,8 @@ fn planted_bugs_are_caught() {
     // So are these.
     let of_buckets = &[Bug::NamelessLenderLeftOut, Bug::RestripeWithinRound, Bug::ChangedFileIsNew];
     let stale_reads = &[Bug::WriteSkipsRecall, Bug::NewLeaderForgetsReaders, Bug::GrantInFlight];
-    let always = early.chain(of_buckets).chain(stale_reads).chain(&[Bug::RefitErasesNew, Bug::ThinsInDoubt]);
+    let of_janitor = &[Bug::RefitErasesNew, Bug::ThinsInDoubt, Bug::GateForgetsGarbage];
+    let always = early.chain(of_buckets).chain(stale_reads).chain(of_janitor);
     let bugs = BTreeSet::from_iter(Bug::ALL.iter().step_by(stride).chain(always));
     on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}
