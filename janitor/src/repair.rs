@@ -166,7 +166,7 @@ struct Round {
     bad: Mutex<Arc<span::Bad>>,
     /// Spans with reported blocks, and the reports.
     reports: Mutex<BTreeMap<SpanKey, Vec<pb::BadBlock>>>,
-    /// What the registry should learn about reported blocks.
+    /// The results of checking reported blocks. They are sent to the registry.
     findings: Mutex<pb::ListBadBlocks>,
     claims: RecentClaims,
     yielding: yielding::Yielding,

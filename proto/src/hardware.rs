@@ -171,12 +171,12 @@ impl Hardware {
         self.places(pool, usize::MAX, &|_| true) as u32
     }
 
-    /// The drives that take blocks while they have room.
+    /// Counts the drives that accept blocks, including full ones.
     pub fn drives_alive(&self, pool: Pool) -> u32 {
         self.places(pool, usize::MAX, &|disk| disk.is_alive) as u32
     }
 
-    /// What fitted spans survive while no drive is away or written off.
+    /// Returns the losses that fitted spans should survive, assuming that no drive is away or written off.
     pub fn goal(&self, pool: Pool) -> Protection {
         self.protection_on(pool, 0, &|_| true)
     }

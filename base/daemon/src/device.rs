@@ -105,7 +105,7 @@ pub fn shares(tenants: &[Tenant]) -> Vec<Share> {
     tenants.iter().map(share).collect()
 }
 
-/// The drives of `storage`, and those of all disks that share a drive with it, directly or through other disks.
+/// Returns the drives below `storage` and below every disk that shares a drive with it, directly or through other disks.
 fn connected_drives(storage: &Storage, tenants: &[Tenant]) -> BTreeSet<String> {
     let mut drives = storage.drives.clone();
     let all = || tenants.iter().map(|tenant| &tenant.storage.drives);

@@ -12,7 +12,7 @@ use crate::store::{Store, StoreError};
 static STOPWATCH: LazyLock<Stopwatch> = LazyLock::new(Stopwatch::start);
 
 impl Disk {
-    /// As [`Disk::fault`], for a request that writes or erases. Blocks.
+    /// Handles the error of a request that writes or erases, like [`Disk::fault`]. This function may block.
     pub(crate) fn write_fault(&self, error: &StoreError) -> Refusal {
         if matches!(error, StoreError::Io { .. }) {
             match error.code() {

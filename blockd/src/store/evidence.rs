@@ -1,4 +1,4 @@
-//! What the store does to show the state of its disk: it keeps the counter (BL-15), and makes trial writes (BL-16).
+//! The store shows the state of its disk in two ways: it keeps a change counter (BL-15), and it makes trial writes (BL-16).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

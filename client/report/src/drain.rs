@@ -27,7 +27,7 @@ pub async fn drain_host(client: &Client, host: &str, undo: bool) -> eggs_client:
     Ok(disks)
 }
 
-/// The effect of [`drain_host`] on the disks, or with `moves_blocks` that of [`drain_disks`]. `policies` are those of `/`.
+/// Predicts the effect of [`drain_host`], or of [`drain_disks`] if `moves_blocks` is set. Pass the root directory's `policies`.
 pub fn drain_risks(
     map: &pb::ClusterMapReply,
     policies: &pb::Policies,

@@ -1,4 +1,4 @@
-//! What a change of disks would cost in safety. Interfaces show this before they make the change.
+//! Predicts how much redundancy a change of disks would cost. Interfaces show the result before they make the change.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ pub struct FlagChange {
 }
 
 impl FlagChange {
-    /// `policies` are those of `/`.
+    /// Predicts the effect of setting and clearing flags on the disks `ids`. Pass the root directory's `policies`.
     pub fn of(map: &ClusterMapReply, policies: &Policies, ids: &[u64], set: u32, clear: u32) -> FlagChange {
         let after = targets::with_flags(map, ids, set, clear);
         let refusal = targets::check_writes_go_on(map, &after).err().map(|error| error.message);
@@ -51,7 +51,7 @@ impl FlagChange {
     }
 }
 
-/// What an admin should accept before [`eggs_client::Client::set_losses`]: less redundancy, or less free space.
+/// Returns a warning if [`eggs_client::Client::set_losses`] would reduce the redundancy or the free space.
 pub fn risk_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<String> {
     let effect = LossesEffect::of(map, losses);
     if effect.after.parity < effect.before.parity {

@@ -142,7 +142,7 @@ impl Cache {
     }
 
     /// # Errors
-    /// `NotFound` if there is no cache, or those of the disk.
+    /// Returns `NotFound` if there is no cache, and any error from reading the disk.
     pub fn usage(&self) -> io::Result<CacheUsage> {
         self.0.files.usage(&self.0.files.ledger()?)
     }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 /// The allocator reuses shorter buffers well.
 const KEPT_BYTES_MIN: usize = 1 << 20;
-/// All kept buffers together: those of three writers with the default policies. The limit shrinks with the memory.
+/// The pool keeps enough buffers for three writers with the default policies. The limit is lower on a machine with little memory.
 const POOL_BYTES_MAX: usize = 576 << 20;
 /// A buffer is freed if no writer takes it for this long.
 const KEPT_FOR: Duration = Duration::from_secs(3);

@@ -37,7 +37,7 @@ pub struct KnownDamage {
 pub enum DamageSearch {
     /// Only the spans that the known damage may have made unreadable.
     Known,
-    /// Also all other spans on disks. Spans in buckets are left out, because a cloud charges for reads.
+    /// The check also reads all other spans on disks. Spans in buckets are left out, because a cloud charges for reads.
     Thorough,
 }
 

@@ -67,7 +67,7 @@ impl Upkeep {
         self.list_service_files(shard, list).await
     }
 
-    /// As [`Upkeep::files_of_service`], with all options of the request.
+    /// Works like [`Upkeep::files_of_service`], but takes the whole request.
     pub async fn list_service_files(
         &self,
         shard: ShardId,

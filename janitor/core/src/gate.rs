@@ -16,7 +16,7 @@ use crate::lost::{Limits, Verdict, Watch, silent};
 /// A disk is written off no sooner than this after a rebuild has become possible. The drives of an enclosure return one after the other.
 const LAST_WAIT: Duration = Duration::from_secs(60);
 
-/// Decides which disks are written off now: those of [`Watch::look`] without which a span can be rebuilt. The others are waited for.
+/// Decides which disks are written off now. [`Watch::look`] proposes disks, and a disk is accepted only if a span can then be rebuilt.
 pub fn write_offs(
     watch: &mut Watch,
     map: &pb::ClusterMapReply,
@@ -75,16 +75,16 @@ pub fn allows_layout(span: &pb::Span, layout: pb::SpanLayout, disks: &Disks) -> 
     })
 }
 
-/// What happens to a block that its shard lists as garbage.
+/// The janitor's action for a block that its shard lists as garbage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Disposal {
-    /// Its disk is asked to erase it.
+    /// The janitor asks the disk to erase the block.
     Erase,
-    /// Its disk is gone, so the shard forgets it. If the disk returns, a scrub erases the block.
+    /// The disk is gone, so the shard forgets the block. If the disk returns, a scrub erases the block.
     Forget,
-    /// Its disk is away.
+    /// The janitor waits, because the disk does not answer.
     Wait,
-    /// Its disk takes no writes.
+    /// The janitor waits, because the disk rejects writes.
     WaitForWrites,
 }
 

@@ -115,7 +115,7 @@ impl Hardware {
         Ok(quick.map_or(widest, |quick| Fitted { spares_slow: true, ..quick }))
     }
 
-    /// The layouts of spans while all drives have room, and all are there that were not written off. Clients try these first.
+    /// Returns the layouts that clients try first. They assume that every drive that is not written off is present and has free space.
     pub fn layouts(&self) -> pb::Layouts {
         let mut disks = BTreeMap::<u32, u32>::new();
         for disk in self.disks.iter().filter(|disk| !disk.is_written_off) {

@@ -16,7 +16,7 @@ const EQUAL_PARTS: u64 = 100;
 const WITHOUT_BLOCKS: Measure = |disk| disk.available_bytes.saturating_add(disk.used_bytes);
 
 impl Pool {
-    /// As [`pb::PoolTarget`] names it.
+    /// Returns the number that identifies this pool in a [`pb::PoolTarget`].
     fn number(self) -> u32 {
         match self {
             Pool::Class(class) => class,
@@ -119,7 +119,7 @@ impl Hardware {
         hardware.data_bytes(pool, hardware.goal(pool), CAPACITY)
     }
 
-    /// The same drives after `SetLosses`.
+    /// Returns the hardware as it would be after a `SetLosses` request.
     #[must_use]
     pub fn with_losses(&self, losses: Option<u32>) -> Hardware {
         let keeps_targets = losses.is_some() || self.targets.is_empty();

@@ -128,7 +128,7 @@ pub(crate) struct ServiceHealth {
     /// Its last report, without the key.
     pub(crate) report: pb::BlockServiceReport,
     pub(crate) level: u32,
-    /// The last counter that it has reported, which may be later than that of its row.
+    /// The last counter that the disk has reported. It may be newer than the stored counter.
     counter: Option<pb::DiskCounter>,
 }
 

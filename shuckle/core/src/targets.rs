@@ -154,7 +154,7 @@ fn takes_blocks(map: &pb::ClusterMapReply) -> bool {
     writable.any(|info| uses_buckets || !flags::is_bucket(info.flags))
 }
 
-/// What another number of losses means for the files without a policy `span`.
+/// The effect of a different number of losses on the files that have no `span` policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LossesEffect {
     pub before: Protection,
@@ -187,14 +187,14 @@ impl LossesEffect {
         self.after.parity > self.before.parity && self.free_bytes > 0 && self.free_bytes_after == 0
     }
 
-    /// As in `2 drives or a host`.
+    /// Describes the losses that files would survive, for example `2 drives or a host`.
     pub fn survived(&self) -> String {
         let drives = count(self.after.parity.into(), "drive", "drives");
         let gains_host = self.after.survives_domain && self.after.parity == self.before.parity;
         if gains_host { format!("{drives} or a host") } else { drives }
     }
 
-    /// As in `the free space would fall from 3 TiB to about 2 TiB`.
+    /// Describes the cost, for example `the free space would fall from 3 TiB to about 2 TiB`.
     pub fn cost(&self) -> String {
         let (now, then) = (size(self.free_bytes), size(self.free_bytes_after));
         match self.free_bytes_after {
@@ -205,7 +205,7 @@ impl LossesEffect {
     }
 }
 
-/// With this command, an admin accepts an [`offer`].
+/// An admin accepts an [`offer`] with this command.
 pub const ACCEPT_OFFER: &str = "eggsctl disk set-losses auto";
 
 /// The additional redundancy that a new cluster would have on these drives, unless an admin has chosen a number of losses.

@@ -138,7 +138,7 @@ impl Quotas {
     }
 
     /// # Errors
-    /// Why there is no answer, for people.
+    /// Returns a message for users if the registry does not answer.
     pub async fn ask(&self, registry: &Registry, op: pb::TakeCredit) -> Result<pb::Credits, String> {
         let counts = (op.directories.len(), op.measures.len());
         let answer = registry.take_credit(pb::TakeCredit { now: self.clock.now().0, ..op }).await?;

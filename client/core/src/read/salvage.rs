@@ -18,7 +18,7 @@ const PAGE_BYTES: usize = CELL_STEP as usize;
 /// The pages of a cell. A page is `None` if it is unreadable.
 type Pages = Vec<Option<Bytes>>;
 
-/// What a reader wants of a damaged range.
+/// Selects how a reader treats a damaged range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SalvageGoal {
     /// The bytes before the first unreadable page. A rebuilt page counts only if the CRC of its whole cell confirms it (CL-1).
