@@ -4,7 +4,7 @@
 //! cluster, so a mount never starts to act as another user.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub(crate) struct Renewal {
     renewed: Mutex<Option<Login>>,
     /// A description of the problem, for as long as the cluster rejects the login.
     rejection: watch::Sender<Option<String>>,
+    /// Whether the cluster has ever accepted the login. Until then a rejection is not logged, because connecting returns it as an error.
+    was_accepted: AtomicBool,
 }
 
 impl Login {
@@ -85,9 +87,11 @@ impl Shared {
             let file = passes.renewal.file.get().map(|file| format!(" in {}", file.display()));
             format!("the login of {}{} has expired or was ended", login.name, file.unwrap_or_default())
         });
+        let was_accepted = passes.renewal.was_accepted.fetch_or(is_accepted, Ordering::Relaxed);
         passes.renewal.rejection.send_if_modified(|known| {
             let is_changed = *known != rejection;
             match &rejection {
+                _ if !was_accepted => {}
                 Some(problem) if is_changed => tracing::warn!(problem, "the cluster rejects the login"),
                 None if is_changed => tracing::info!("the cluster accepts the login again"),
                 _ => {}
