@@ -151,4 +151,16 @@ mod tests {
             assert_eq!(competes(&manifest(best), &manifest(other)), expected, "{case}");
         }
     }
+
+    #[test]
+    fn a_slightly_later_backup_is_known_only_if_it_has_no_later_entries() {
+        const SECOND: u64 = 1_000_000_000;
+        let review = Review { known_until: Time(10 * SECOND), kept_until: None };
+        let knows = |cut: u64, last_entry: u64| {
+            let groups = vec![pb::BackupGroup { clock: last_entry * SECOND, ..Default::default() }];
+            review.knows(&pb::BackupManifest { cut: cut * SECOND, groups, ..Default::default() })
+        };
+        assert!(knows(10, 10) && knows(12, 9));
+        assert!(!knows(12, 11) && !knows(13, 9));
+    }
 }
