@@ -564,7 +564,7 @@ mod tests {
             assert_eq!(files(path), before, "{problem:?}");
             let expected = match (name, contents) {
                 ("holiday.jpg", _) => matches!(problem, Problem::Foreign { .. }),
-                (_, text) if text == newer => matches!(problem, Problem::NewerFormat { version: 7 }),
+                (_, text) if text == newer => matches!(problem, Problem::NewerFormat { version: 8 }),
                 (_, text) if text == older => matches!(problem, Problem::OlderFormat { version: 1 }),
                 (_, text) if text == damaged => matches!(problem, Problem::Damaged),
                 (_, text) if text == other_kind => matches!(problem, Problem::AnotherKind { .. }),

@@ -122,7 +122,7 @@ fn a_newer_format() {
     let format = fs::read_to_string(data.join("FORMAT")).unwrap();
     assert!(format.starts_with("eggsfs 2\n"), "{format}");
     // A later version may have more to say after its first line.
-    for newer in [format.replacen("eggsfs 2", "eggsfs 7", 1), "eggsfs 999\nand more\n".to_owned()] {
+    for newer in [format.replacen("eggsfs 2", "eggsfs 8", 1), "eggsfs 999\nand more\n".to_owned()] {
         fs::write(data.join("FORMAT"), newer).unwrap();
         refused_untouched(&data, &[], &["format", "newer"]);
     }

@@ -36,8 +36,9 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
 
     remove_folder(up.data().join("disks/02"));
     let is_known = |card: &Value| card["next"].is_string() && card["since"].is_string();
+    // The state is unknown until every shard has reported its counts for the changed disks.
     let lost = answer_with(&browser, "the disk is lost", |answer| {
-        problem(answer, "disks_lost").is_some_and(is_known)
+        problem(answer, "disks_lost").is_some_and(is_known) && answer["state"] != "unknown"
     });
     assert_eq!((&lost["state"], &lost["can_lose"]["disks"]), (&json!("attention"), &json!(1)), "{lost}");
     let card = problem(&lost, "disks_lost").unwrap();
