@@ -29,11 +29,15 @@ pub async fn accept_risks(risks: &[String], is_accepted: bool) -> Outcome {
     for risk in risks {
         complain(&format!("warning: {risk}"));
     }
-    let is_watched = io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
-    if risks.is_empty() || is_accepted || !is_watched || yes("Go on?").await? {
+    if risks.is_empty() || is_accepted || !is_interactive() || yes("Go on?").await? {
         return Ok(());
     }
     Err(Failure::refused("", "nothing was changed"))
+}
+
+/// Whether a person is at a terminal, and can see and answer a question.
+pub fn is_interactive() -> bool {
+    io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()
 }
 
 /// What was pasted: a line at a terminal, which does not show it, else all of standard input.

@@ -51,12 +51,16 @@ impl FlagChange {
     }
 }
 
-/// Returns a warning if [`eggs_client::Client::set_losses`] would reduce the redundancy or the free space.
+/// Returns a warning if [`eggs_client::Client::set_losses`] would reduce the redundancy.
 pub fn risk_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<String> {
     let effect = LossesEffect::of(map, losses);
-    if effect.after.parity < effect.before.parity {
-        return Some(format!("Afterwards, new files {}.", survival(effect.after.parity)));
-    }
+    let is_lower = effect.after.parity < effect.before.parity;
+    is_lower.then(|| format!("Afterwards, new files {}.", survival(effect.after.parity)))
+}
+
+/// Describes the cost if [`eggs_client::Client::set_losses`] would reduce the free space.
+pub fn cost_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<String> {
+    let effect = LossesEffect::of(map, losses);
     // The registry rejects a change that fills the cluster, so there is nothing to accept.
     let costs_space =
         effect.is_increase() && effect.free_bytes_after < effect.free_bytes && !effect.fills_cluster();

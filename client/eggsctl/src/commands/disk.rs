@@ -3,12 +3,14 @@
 use clap::{Args, Subcommand};
 use eggs_proto::hardware::LOSSES_MAX;
 use eggs_proto::{flags, pb, policy};
-use eggs_report::{FlagChange, disks, heard_map, offered_redundancy, redundancy, risk_of_losses};
+use eggs_report::{
+    FlagChange, cost_of_losses, disks, heard_map, offered_redundancy, redundancy, risk_of_losses,
+};
 
 use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::prompt::accept_risks;
+use crate::prompt::{accept_risks, is_interactive};
 use crate::tables::{self, disk_table, sort_disks};
 
 /// List, add, replace, drain and remove disks
@@ -200,7 +202,10 @@ impl Disk {
             DiskCommand::Forget(chosen) => chosen.forget(context).await,
             DiskCommand::SetLosses { losses, yes, secret } => {
                 let client = context.admin(&secret).await?;
-                accept_risks(risk_of_losses(&heard_map(client).await?, losses.0).as_slice(), yes).await?;
+                let map = heard_map(client).await?;
+                // A script that asks for more redundancy gets no warning.
+                let cost = cost_of_losses(&map, losses.0).filter(|_| is_interactive());
+                accept_risks(risk_of_losses(&map, losses.0).or(cost).as_slice(), yes).await?;
                 client.set_losses(losses.0).await?;
                 redundancy(&heard_map(client).await?).map_or(Ok(()), |text| context.out.line(text))
             }
