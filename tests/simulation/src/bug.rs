@@ -287,7 +287,7 @@ bugs! {
     /// A copy that was dropped is not listed to be erased.
     DropForgetsCopy = "drop-forgets-copy", caught by Tiers, seed 1 of Tiers;
     /// What a span had on disks before it spilled is not listed to be erased.
-    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 2 of Tiers;
+    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 6 of Tiers;
     /// The eden file of a span that has joined its file still lists the blocks, as garbage.
     JoinKeepsBlocks = "join-keeps-blocks", caught by Blocks, seed 1 of Wide;
     /// Totals are dated when they are sent, so old ones overwrite newer ones.
