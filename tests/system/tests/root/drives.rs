@@ -165,7 +165,7 @@ fn old_files_follow_from_one_drive_to_four_and_back_to_three() {
 
     let _ = ctl.run(["disk", "drain", "--wait", drives[3].0.join("0").to_str().unwrap()]).code(0);
     files.until_all_are(&ctl, "2+1");
-    let _ = ctl.run(["disk", "set-losses", "2"]).code(0);
+    ctl.ok("disk set-losses 2");
     files.until_all_are(&ctl, "mirror3");
     files.read(&ctl);
     ctl.assert_clean();

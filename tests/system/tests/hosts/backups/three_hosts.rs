@@ -140,8 +140,7 @@ fn three_hosts_come_back_from_the_disks_of_one() {
     until("all groups have three replicas", 2 * TOO_LONG, || {
         map(&hosts).groups.iter().all(|group| group.voters.len() == HOSTS).then_some(())
     });
-    // Each disk has its own backup rounds. If the janitor changed a shard between two of them, another host has the newer backup.
-    ctl.ok("gc run --discard-newer");
+    ctl.ok("gc run");
     hosts.wait_until_whole();
     assert_same_shown(&expected, &tree(&hosts));
     ctl.ok("verify -r /");
