@@ -57,7 +57,7 @@ pub const STREAM_WINDOW: u32 = 1 << 20;
 /// How much one connection may have sent that is not read yet. Where requests wait for a slow disk, this is the memory
 /// that a client takes. Streams that wait for one disk leave room for those of others.
 pub const CONNECTION_WINDOW: u32 = 8 << 20;
-/// With little memory, a server shrinks both windows, at most by this factor.
+/// A server that has little memory divides both flow control windows by up to this factor.
 const WINDOW_SHRINK_MAX: u32 = 4;
 /// A data message goes in one frame.
 pub const FRAME_BYTES_MAX: u32 = 1 << 20;

@@ -20,11 +20,11 @@ const BLOCKS_PER_DISK_MIN: usize = 1 << 10;
 const PEAK_BYTES_PER_BLOCK: u64 = 128;
 /// By default the indexes may take one part in this many of the host's memory at that moment.
 const MEMORY_PARTS: u64 = 2;
-/// A segment is compacted when at least this share of it is dead …
+/// A segment is compacted when at least one part in this many is dead.
 const DEAD_SHARE: u64 = 2;
-/// … or this share when the disk is full or idle …
+/// On a full or idle disk, a segment is compacted when one part in this many is dead.
 const DEAD_SHARE_EAGER: u64 = 8;
-/// … and at least this many bytes.
+/// Compaction also requires at least this many dead bytes in the segment.
 const DEAD_BYTES_MIN: u64 = 1 << 20;
 
 /// The most blocks on each of `disks` disks whose indexes share `budget` bytes, or else a part of the host's memory.

@@ -101,7 +101,7 @@ fn lost_protection(
     Some(format!("Afterwards, {} {outcome}.", if of_all_files { "files" } else { "new files" }))
 }
 
-/// Whether a failure domain has several drives. Otherwise the loss of a domain is only that of a drive.
+/// Returns whether any failure domain has several drives. If none has, losing a domain is the same as losing one drive.
 fn has_shared_domain(map: &ClusterMapReply, pool: Pool) -> bool {
     let takes_blocks = |info: &&BlockServiceInfo| {
         pool.has(info.storage_class) && flags::writable(info.flags) && !info.read_only

@@ -21,7 +21,7 @@ pub(crate) struct DamageCheck {
 }
 
 impl DamageCheck {
-    /// With `checksum`, the check reads whole files. Otherwise it looks only at the damage that the cluster knows.
+    /// The check reads whole files if `checksum` is set. Otherwise it looks only at the damage that the cluster knows.
     pub(crate) fn new(client: &Client, checksum: bool) -> DamageCheck {
         let search = if checksum { DamageSearch::Thorough } else { DamageSearch::Known };
         DamageCheck {

@@ -53,8 +53,8 @@ impl Hardware {
         (is_as_safe && fitted.layout.data > shape.data).then_some(fitted)
     }
 
-    /// A layout for a fitted span with a block for which no other drive is left. Its parity falls only if an admin has left too few drives
-    /// for a stripe with it, and not because some are away, written off or full.
+    /// Returns a layout with fewer blocks, for a fitted span that has no spare drive to rebuild a block on. The parity falls only if an
+    /// admin has left too few drives for it. Drives that are away, written off or full do not lower it.
     pub fn narrower(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let drives = self.drives(shape.pool());
         let in_stripe = drives.saturating_sub(2).max(default_losses(drives));

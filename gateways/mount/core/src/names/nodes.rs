@@ -149,7 +149,7 @@ pub(super) struct Nodes {
     pub own: OwnNumbers,
     /// Only an exported mount collects them.
     pub sightings: Option<Vec<Sighting>>,
-    /// With more nodes than this, the kernel is asked to forget files.
+    /// The mount asks the kernel to forget files when it has more nodes than this.
     pub count_max: usize,
     /// Where looking for nodes to give back goes on.
     looked_at: NodeId,
