@@ -34,12 +34,23 @@ impl Review {
         }
     }
 
-    /// The places get one round at slightly different instants.
+    /// Whether the registry already knows about this backup, or about another backup of the same round.
     fn knows(&self, manifest: &pb::BackupManifest) -> bool {
-        let later_by = Time(manifest.cut).since(self.known_until);
-        let has_later_entries = manifest.groups.iter().any(|group| Time(group.clock) > self.known_until);
-        later_by.is_zero() || later_by <= ROUND_MAX && !has_later_entries
+        is_from_round_until(manifest, self.known_until)
     }
+
+    /// Whether this backup must stay until an admin has reviewed it.
+    pub(crate) fn keeps(&self, manifest: &pb::BackupManifest) -> bool {
+        self.kept_until.is_some_and(|cut| is_from_round_until(manifest, cut))
+    }
+}
+
+/// Whether a backup belongs to the round with this cut, or to an earlier round. Each place takes its own cut, so the backups of one round
+/// can be slightly later than `cut`.
+fn is_from_round_until(manifest: &pb::BackupManifest, cut: Time) -> bool {
+    let later_by = Time(manifest.cut).since(cut);
+    let has_later_entries = manifest.groups.iter().any(|group| Time(group.clock) > cut);
+    later_by.is_zero() || later_by <= ROUND_MAX && !has_later_entries
 }
 
 /// Whether the cluster continues the newest backup of a place.
@@ -153,12 +164,15 @@ mod tests {
     }
 
     #[test]
-    fn a_slightly_later_backup_is_known_only_if_it_has_no_later_entries() {
+    fn a_slightly_later_backup_is_known_and_kept_only_if_it_has_no_later_entries() {
         const SECOND: u64 = 1_000_000_000;
-        let review = Review { known_until: Time(10 * SECOND), kept_until: None };
+        let review = Review { known_until: Time(10 * SECOND), kept_until: Some(Time(10 * SECOND)) };
         let knows = |cut: u64, last_entry: u64| {
             let groups = vec![pb::BackupGroup { clock: last_entry * SECOND, ..Default::default() }];
-            review.knows(&pb::BackupManifest { cut: cut * SECOND, groups, ..Default::default() })
+            let manifest = pb::BackupManifest { cut: cut * SECOND, groups, ..Default::default() };
+            // A known backup is not reported again, so nothing else would protect it.
+            assert_eq!(review.keeps(&manifest), review.knows(&manifest));
+            review.knows(&manifest)
         };
         assert!(knows(10, 10) && knows(12, 9));
         assert!(!knows(12, 11) && !knows(13, 9));

@@ -68,10 +68,10 @@ impl<P: Place> Writer<P> {
         let mut staying = self.plan.keep.staying(&cuts, source.now());
         // Even if it is damaged: the next manifest takes its number from it.
         staying.insert(self.draft.number - 1);
-        if let Some(kept_until) = source.review().kept_until {
-            let kept = cuts.iter().filter(|(_, cut)| self.plan.keep != Keep::Newest || *cut <= kept_until);
-            staying.extend(kept.map(|(number, _)| number));
-        }
+        let review = source.review();
+        let keeps_all = review.kept_until.is_some() && self.plan.keep != Keep::Newest;
+        let kept = self.manifests.values().filter(|manifest| keeps_all || review.keeps(manifest));
+        staying.extend(kept.map(|manifest| manifest.number));
         staying
     }
 }
