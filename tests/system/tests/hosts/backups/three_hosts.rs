@@ -82,6 +82,18 @@ fn backups_outlive_the_host_of_the_janitor(hosts: &mut Hosts) {
     });
 }
 
+/// Gives the first host the newest backup. The disks make their backups independently, so another host could otherwise hold a later one,
+/// which `gc run` would rightly refuse to discard.
+fn back_up_on_first_host_only(hosts: &mut Hosts) {
+    for host in 1..HOSTS {
+        hosts.kill(host, "blockd");
+    }
+    let asked_at = runtime().block_on(async { hosts.client().await.ask_for_backup().await.unwrap() });
+    until("the first host has the newest backup", TOO_LONG, || {
+        hosts.ctl().backup_places().iter().any(|place| cut(place) >= asked_at).then_some(())
+    });
+}
+
 /// The first host is started with its old settings.
 fn restore_first_host(hosts: &mut Hosts, aside: &Path) {
     hosts.kill_all();
@@ -121,6 +133,7 @@ fn three_hosts_come_back_from_the_disks_of_one() {
     backups_outlive_the_host_of_the_janitor(&mut hosts);
     let expected = tree(&hosts);
     ctl.back_up();
+    back_up_on_first_host_only(&mut hosts);
     restore_first_host(&mut hosts, folder.path());
 
     let renew = |name: &str| operator(&hosts).run(["user", "renew", name]).code(0).text();
