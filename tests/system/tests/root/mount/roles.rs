@@ -68,7 +68,11 @@ fn an_expired_login_is_shown_and_a_renewed_one_is_read() {
     let problem = until("`mounts` shows the login", TOO_LONG, || write().err().and_then(|_| rejection()));
     assert!(problem.contains("ann") && problem.contains(login.to_str().unwrap()), "{problem}");
     // The user's own commands are rejected, too, but the mounts of this host are still listed.
-    let listed = ann.run(["mounts"]).text();
+    // `mounts` waits only three seconds for the registry, and has another exit code if that is not enough.
+    let listed = until("`mounts` fails with exit code 1", TOO_LONG, || {
+        let outcome = ann.run(["mounts"]);
+        (outcome.code == Some(1)).then(|| outcome.text())
+    });
     assert!(listed.contains("login rejected") && listed.contains("eggsctl user renew"), "{listed}");
     assert!(ann.run(["doctor"]).code(1).stderr.contains("expired"));
     let problems = ctl.run(["doctor", "--json"]).code(1).json()["problems"].clone();
