@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use eggs_proto::hardware::{Hardware, Pool};
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
-use eggs_proto::text::count;
 use eggs_proto::{flags, policy};
 use eggs_shuckle_core::targets::{self, LossesEffect};
-use eggs_trees::policy::shortages;
+use eggs_trees::policy::{shortages, survival};
 
 use crate::stranded_files;
 
@@ -66,13 +65,6 @@ pub fn cost_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<Stri
         effect.is_increase() && effect.free_bytes_after < effect.free_bytes && !effect.fills_cluster();
     costs_space
         .then(|| format!("Files would survive the loss of {}, and {}.", effect.survived(), effect.cost()))
-}
-
-fn survival(parity: u32) -> String {
-    match parity {
-        0 => "have only one copy".to_owned(),
-        _ => format!("survive the loss of only {}", count(parity.into(), "drive", "drives")),
-    }
 }
 
 /// Compares the target, or else the protection that new files get from the drives that work.

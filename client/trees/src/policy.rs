@@ -18,13 +18,14 @@ use std::time::Duration;
 use eggs_client::{DirectoryPolicies, KeptPast, Policies, PolicyKind};
 use eggs_proto::flags;
 use eggs_proto::pb::{Kept, SnapshotPolicy, Tiers, Versioning};
-use eggs_proto::policy::share;
+use eggs_proto::policy::{complete, inherit, share};
 use eggs_proto::retention::{self, Lifetime, Word};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
 use self::lifetimes::Lifetimes;
-pub use self::shortage::{Shortage, shortages};
+use self::shortage::lower_parity;
+pub use self::shortage::{Shortage, shortages, survival};
 use crate::policy_text::{self as text, KINDS, Parsed};
 use crate::retention::collect_and_estimate;
 use crate::run::Run;
@@ -235,6 +236,21 @@ impl Trees {
                 changed => changed,
             }
         })
+    }
+
+    /// Predicts how a change would harm new files in a directory: they could not be written, or would survive fewer losses. Returns one
+    /// sentence for each risk, and changes nothing.
+    pub async fn policy_risks(&self, path: &ClusterPath, change: &PolicyChange) -> Result<Vec<String>> {
+        let new_values = Vec::from_iter(change.stored.iter().filter_map(|(_, value)| value.clone()));
+        if new_values.is_empty() {
+            return Ok(Vec::new());
+        }
+        let before = self.client.policies(path).await.about(path)?.effective;
+        let map = self.client.cluster_map().await.about("")?;
+        let merged = new_values.into_iter().fold(before.clone(), |rest, value| inherit(value, &rest));
+        let after = complete(merged, map.layouts.as_ref());
+        let blocking = shortages(&after, &map.block_services).into_iter().filter(|it| it.prevents_writes);
+        Ok(blocking.map(|shortage| shortage.to_string()).chain(lower_parity(&before, &after)).collect())
     }
 
     fn apply_change<'a>(

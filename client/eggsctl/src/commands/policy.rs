@@ -13,6 +13,7 @@ use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{Out, count, json_time, size, with_path};
+use crate::prompt::{accept_risks, is_interactive};
 
 /// Show and change policies: how files are cut, stored and kept
 ///
@@ -87,6 +88,9 @@ struct PolicySet {
     /// If less is kept than before, begin at once instead of a day later
     #[arg(long)]
     now: bool,
+    /// Do not ask first if new files would have less redundancy, or could not be written
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     json: JsonFlag,
     /// The directory
@@ -120,11 +124,15 @@ impl Policy {
             PolicyCommand::Get { path, json } => {
                 return get(context, &trees, &path, json.json).await;
             }
-            PolicyCommand::Set(PolicySet { path, json, policies, now }) => (
-                path,
-                json,
-                policies.into_iter().try_fold(PolicyChange::new().at_once(now), PolicyChange::set)?,
-            ),
+            PolicyCommand::Set(PolicySet { path, json, policies, now, yes }) => {
+                let change =
+                    policies.into_iter().try_fold(PolicyChange::new().at_once(now), PolicyChange::set)?;
+                // A script may set a layout before it adds the disks. It gets the warnings after the change.
+                if is_interactive() && !yes && !json.json {
+                    accept_risks(&trees.policy_risks(&path, &change).await?, false).await?;
+                }
+                (path, json, change)
+            }
             PolicyCommand::Unset(PolicyUnset { path, json, kinds, now }) => {
                 (path, json, kinds.into_iter().fold(PolicyChange::new().at_once(now), PolicyChange::unset))
             }

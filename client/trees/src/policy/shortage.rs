@@ -8,6 +8,7 @@ use eggs_proto::hardware::{Hardware, Request, Shortage as Lack};
 use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::{BlockServiceInfo, Shape};
 use eggs_proto::policy::{self, class_name, layout_name};
+use eggs_proto::text::count;
 
 /// A layout for which there are too few disks or failure domains. It displays as a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +72,24 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
     }
     warnings.dedup();
     warnings
+}
+
+/// Returns a warning if large files would get less parity on disks under the policies `after` than under `before`.
+pub(super) fn lower_parity(before: &Policies, after: &Policies) -> Option<String> {
+    let (_, old) = policy::longest_span(before)?;
+    let (_, new) = policy::longest_span(after)?;
+    let is_on_disks = new.storage_class != u32::from(CLASS_CLOUD);
+    (is_on_disks && new.parity < old.parity)
+        .then(|| format!("Afterwards, new files {}.", survival(new.parity)))
+}
+
+/// Describes what files with this parity survive, as the end of a sentence about them.
+#[doc(hidden)]
+pub fn survival(parity: u32) -> String {
+    match parity {
+        0 => "have only one copy".to_owned(),
+        _ => format!("survive the loss of only {}", count(parity.into(), "drive", "drives")),
+    }
 }
 
 /// A layout that follows the drives needs only enough of them for its least parity.

@@ -149,10 +149,16 @@ fn a_small_drive_adds_space_and_commands_that_cost_safety_ask_first() {
     let paths =
         [&drives[0], &drives[1], &drives[2], &small].map(|drive| disk_of(drive).display().to_string());
     ctl.refused(&format!("disk drain --yes {}", paths.join(" ")), &["stop all writes"]);
+    let too_wide = at_terminal(&ctl, "policy set / span=10+4", "n\n").code(1).text();
+    assert!(too_wide.contains("needs 14") && too_wide.contains("Go on?"), "{too_wide}");
+    assert!(!at_terminal(&ctl, "policy set / stripe=1M", "").code(0).text().contains("Go on?"));
     let drain = format!("disk drain {}", paths[1..].join(" "));
-    for (command, answer, code) in
-        [(&drain[..], "n\n", 1), ("disk set-losses 0", "\n", 1), (&drain, "y\n", 0)]
-    {
+    for (command, answer, code) in [
+        (&drain[..], "n\n", 1),
+        ("disk set-losses 0", "\n", 1),
+        ("policy set / span=mirror1", "n\n", 1),
+        (&drain, "y\n", 0),
+    ] {
         assert_eq!(can_lose(&ctl, "devices"), 1);
         let asked = at_terminal(&ctl, command, answer).code(code).text();
         assert!(asked.contains("only one copy") && asked.contains("Go on?"), "{asked}");
