@@ -176,7 +176,7 @@ impl Hardware {
         self.places(pool, usize::MAX, &|disk| disk.is_alive) as u32
     }
 
-    /// Returns the losses that fitted spans should survive, assuming that no drive is away or written off.
+    /// Returns the losses that fitted spans should survive. Offline and written-off drives count as working.
     pub fn goal(&self, pool: Pool) -> Protection {
         self.protection_on(pool, 0, &|_| true)
     }

@@ -8,8 +8,8 @@ use eggs_proto::Time;
 
 pub const COUNTER_BYTES: usize = 12;
 
-/// The value after a change at `now`. It follows the clock, so that of two copies that have both changed, the one with the later change
-/// has the higher value.
+/// Returns the counter's value after a change at `now`. The counter follows the clock. If two copies of a disk have both changed, the copy
+/// with the later change therefore has the higher value.
 pub fn next(value: u64, now: Time) -> u64 {
     value.saturating_add(1).max(now.0)
 }

@@ -114,8 +114,8 @@ pub(crate) fn update(tx: &mut Tx<'_>, time: Time, op: &pb::ListBadBlocks) -> Res
     Ok(Reply::ListBadBlocks(pb::ListBadBlocksReply { blocks }))
 }
 
-/// At most `limit` recorded blocks, always of whole disks. The list begins with the disk `from`, and goes on with the first one after the
-/// last. Also returns the disk with which the next list should begin, if there are more.
+/// Lists up to `limit` damaged blocks. A disk's blocks are never split between two lists. The list starts at the disk `from`, and wraps
+/// around after the last disk. If more blocks remain, this also returns the disk at which the next list should start.
 pub(crate) fn list(
     view: &dyn Table,
     from: BlockServiceId,

@@ -39,10 +39,10 @@ pub struct Get {
     #[arg(short = 'n', long)]
     no_clobber: bool,
     /// Also copy files that have lost data, with zeros in place of the unreadable ranges. Each range is printed, and the
-    /// exit code is 1 if there are any. Large files do not continue after an interruption
+    /// exit code is 1 if there are any. An interrupted copy starts again from the beginning
     #[arg(long)]
     salvage: bool,
-    /// With --salvage: print the missing ranges as JSON
+    /// Print the unreadable ranges that --salvage finds as JSON
     #[arg(long, requires = "salvage")]
     json: bool,
     #[command(flatten)]
