@@ -117,7 +117,8 @@ async fn check_files(
 ) -> Result<(), String> {
     let files = Vec::from_iter(files.iter().filter(|file| !file.expired).map(|file| InodeId(file.file)));
     let spans = join_all(files.iter().map(|&file| written_spans(context, file))).await;
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for (file, spans) in files.into_iter().zip(spans) {
         for span in spans.map_err(|error| error.to_string())? {
             for block in span.all_blocks().filter(|block| block.block_service == disk.0) {

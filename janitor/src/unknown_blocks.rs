@@ -80,7 +80,8 @@ async fn files_without_spans(
     disk: BlockServiceId,
     shard: ShardId,
 ) -> Result<BTreeSet<u64>, ClientError> {
-    let (mut files, mut after) = (BTreeSet::new(), Some(InodeId::NULL));
+    let mut files = BTreeSet::new();
+    let mut after = Some(InodeId::NULL);
     while let Some(from) = after {
         let list = pb::ListServiceFiles {
             block_service: disk.0,

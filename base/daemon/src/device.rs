@@ -82,7 +82,8 @@ impl Share {
     /// space of the pool, so the two parts are divided separately.
     pub fn capacity_bytes(self, capacity_bytes: u64, free_bytes: u64) -> u64 {
         let free_bytes = free_bytes.min(capacity_bytes);
-        let (file_system, pool) = (u128::from(self.file_system_tenants), u128::from(self.pool_tenants));
+        let file_system = u128::from(self.file_system_tenants);
+        let pool = u128::from(self.pool_tenants);
         let parts = u128::from(capacity_bytes - free_bytes) * pool + u128::from(free_bytes) * file_system;
         (parts / (file_system * pool)) as u64
     }
@@ -133,7 +134,9 @@ mod tests {
 
     fn tenant(drives: &str, file_systems: &str, pools: &str) -> Tenant {
         let names = |names: &str| names.split_whitespace().map(str::to_owned).collect();
-        let (drives, file_systems, pools) = (names(drives), names(file_systems), names(pools));
+        let drives = names(drives);
+        let file_systems = names(file_systems);
+        let pools = names(pools);
         Tenant {
             storage: Storage { boot: Some("boot".to_owned()), drives, file_systems, pools },
             is_open: true,

@@ -53,7 +53,8 @@ mod tests {
             sizes in proptest::collection::vec(1u32..200_000, 1..10),
         ) {
             let write_offset = first * 64;
-            let (mut offset, mut allocated) = (write_offset, write_offset);
+            let mut offset = write_offset;
+            let mut allocated = write_offset;
             for size in sizes {
                 let place = Location { segment: 0, offset, size, crc: 0 };
                 prop_assert_eq!(Freeing::Pages.own_extent(place, write_offset), None);

@@ -317,7 +317,8 @@ mod tests {
             let mut index = Index::default();
             index.put(BlockId(1), place(1, 0, 8 << 20));
             index.seal(1);
-            let (live, hole) = (index.totals().used_bytes, hole_mib << 20);
+            let live = index.totals().used_bytes;
+            let hole = hole_mib << 20;
             let mut reopened = index.clone();
             index.measured(1, live + u64::from(hole));
             index.punched(1, hole, freeing);

@@ -372,7 +372,8 @@ impl Store {
                 Err(Errno::NOENT) => continue,
                 Err(error) => return Err(OpenProblem::io("look at a segment")(error)),
             };
-            let (length, allocated_bytes) = (stat.st_size as u64, stat.st_blocks as u64 * 512);
+            let length = stat.st_size as u64;
+            let allocated_bytes = stat.st_blocks as u64 * 512;
             self.books.lock().index.measured_file(number, length, allocated_bytes, self.freeing);
             lengths.insert(number, length);
         }

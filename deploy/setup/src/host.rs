@@ -118,7 +118,8 @@ impl Host {
             "advertise" => "To change its address, add --advertise ADDRESS",
             _ => "`eggsctl disk add` and `disk replace` change its disks",
         };
-        let (file, value) = (before.path(), before.texts(key).join(", "));
+        let file = before.path();
+        let value = before.texts(key).join(", ");
         Err(Error::Refused(format!(
             "this host is set up already: {} has {key} {value}. {advice}",
             file.display()

@@ -173,7 +173,8 @@ mod tests {
 
     #[test]
     fn the_second_drive_of_an_enclosure_has_time_to_return() {
-        let (mut watch, limits) = (Watch::default(), Limits { apart: Duration::MAX, ..Limits::default() });
+        let mut watch = Watch::default();
+        let limits = Limits { apart: Duration::MAX, ..Limits::default() };
         let mut written_off = |flags: &[u32], seconds: u64| {
             let now = Time(seconds * 1_000_000_000);
             write_offs(&mut watch, &map(flags, 2, 1), &BTreeSet::new(), &limits, now).give_up.len()

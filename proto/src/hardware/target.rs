@@ -78,7 +78,8 @@ impl Hardware {
     }
 
     fn target_after_adding(&self, before: &Hardware, pool: Pool) -> pb::PoolTarget {
-        let (old, had) = (before.target(pool), before.drives(pool));
+        let old = before.target(pool);
+        let had = before.drives(pool);
         let allowed = default_losses(self.drives(pool));
         if had == 0 {
             return self.default_target(pool);

@@ -99,7 +99,8 @@ fn outside_spans(
     to: &[u8],
     limit: usize,
 ) -> Result<Vec<pb::ServiceFile>, TableError> {
-    let (service, after_file) = (BlockServiceId(op.block_service), InodeId(op.after_file));
+    let service = BlockServiceId(op.block_service);
+    let after_file = InodeId(op.after_file);
     let mut files = Vec::new();
     let has_horizon = read_meta(view)?.level >= LEVEL_NEEDS;
     scan(view, &after(&schema::eden_key(after_file)), to, |key, value| {

@@ -133,7 +133,8 @@ pub(crate) fn list(
 }
 
 fn of_disk(view: &dyn Table, disk: BlockServiceId) -> Result<Vec<pb::BadBlock>, TableError> {
-    let (mut blocks, prefix) = (Vec::new(), prefix(disk));
+    let mut blocks = Vec::new();
+    let prefix = prefix(disk);
     scan(view, &prefix, &prefix_end(&prefix), |_, value| {
         blocks.extend(schema::decode::<pb::DamageRow>(value, "damage row")?.block);
         Ok(true)

@@ -169,7 +169,8 @@ impl LossesEffect {
     /// `losses` is as in `SetLosses`.
     pub fn of(map: &pb::ClusterMapReply, losses: Option<u32>) -> LossesEffect {
         let now = Hardware::of(map);
-        let (then, pool) = (now.with_losses(losses), now.default_pool());
+        let then = now.with_losses(losses);
+        let pool = now.default_pool();
         LossesEffect {
             before: now.goal(pool),
             after: then.goal(pool),
@@ -196,7 +197,8 @@ impl LossesEffect {
 
     /// Describes the cost, for example `the free space would fall from 3 TiB to about 2 TiB`.
     pub fn cost(&self) -> String {
-        let (now, then) = (size(self.free_bytes), size(self.free_bytes_after));
+        let now = size(self.free_bytes);
+        let then = size(self.free_bytes_after);
         match self.free_bytes_after {
             0 => "the stored files would not fit".to_owned(),
             bytes if bytes >= self.free_bytes => "the free space would stay about the same".to_owned(),

@@ -97,14 +97,16 @@ impl<'a> DamagedStripe<'a> {
 
     /// Returns the pages of the stripe in order, each cut to `wanted`, with its range in the span and its bytes if they are readable.
     pub fn pages(&self, wanted: &Range<u32>, goal: SalvageGoal) -> Vec<(Range<u32>, Option<Bytes>)> {
-        let (mut pages, cell_size) = (Vec::new(), self.layout.cell_size());
+        let mut pages = Vec::new();
+        let cell_size = self.layout.cell_size();
         for column in 0..self.layout.data() {
             let cell_start = self.stripe * self.layout.stripe_size() + column * cell_size;
             for (page, start) in
                 self.recover(column, goal).into_iter().zip((cell_start..).step_by(PAGE_BYTES))
             {
                 let end = (start + PAGE_BYTES).min(cell_start + cell_size);
-                let (from, to) = (start.max(wanted.start as usize), end.min(wanted.end as usize));
+                let from = start.max(wanted.start as usize);
+                let to = end.min(wanted.end as usize);
                 if from < to {
                     pages.push((
                         from as u32..to as u32,

@@ -109,7 +109,8 @@ impl Get {
             .salvage(self.salvage)
             .at(view.time());
         let incomplete = Arc::new(Mutex::new(Vec::new()));
-        let (collected, json) = (incomplete.clone(), self.json);
+        let collected = incomplete.clone();
+        let json = self.json;
         let trees = context.printing(context.client().await?, move |_, event| {
             if json {
                 collected.lock().extend(JsonIncomplete::of(event));

@@ -54,7 +54,8 @@ impl FileReader {
         progress: &'a mut (dyn FnMut(u64) + Send),
     ) -> BoxFuture<'a, Result<Vec<Range<u64>>>> {
         Box::pin(async move {
-            let (output, size) = (Arc::new(output), self.size());
+            let output = Arc::new(output);
+            let size = self.size();
             let mut batches = stream::iter((0..size).step_by(BATCH_BYTES as usize))
                 .map(|start| self.resolver().salvage(start..size.min(start.saturating_add(BATCH_BYTES))))
                 .buffered(BATCHES_IN_FLIGHT);
@@ -128,7 +129,8 @@ impl Resolver {
     /// Reads a range whose usual read has failed, one extent at a time.
     fn salvage_extents(&self, whole: Range<u64>, goal: SalvageGoal) -> BoxFuture<'_, Result<Vec<Salvaged>>> {
         Box::pin(async move {
-            let (mut parts, mut start) = (Vec::new(), whole.start);
+            let mut parts = Vec::new();
+            let mut start = whole.start;
             while start < whole.end {
                 let known = parts.len();
                 let extent = match self.extents(start..whole.end, 1).await {

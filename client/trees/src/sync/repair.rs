@@ -31,7 +31,8 @@ pub(super) async fn damaged_copies(
             copies.push((item.name.clone(), copy));
         }
     }
-    let (run, damaged) = (&copier.transfer.run, &Mutex::new(HashSet::new()));
+    let run = &copier.transfer.run;
+    let damaged = &Mutex::new(HashSet::new());
     let check = |(name, copy): (Bytes, _)| async move {
         if copier.damage.is_damaged(run, copy, &directory.join(&name).to_string()).await? {
             damaged.lock().insert(name);
@@ -50,7 +51,8 @@ pub(super) async fn begin(copier: &Copier, to: &WriteEnd, item: &Item) -> Result
     let WriteEnd::Cluster(_, directory) = to else { return Ok(()) };
     let path = &directory.join(&item.name).to_string();
     if let Origin::Cluster(entry) = &item.source {
-        let (source, known) = (copier.source_client(), KnownDamage::default());
+        let source = copier.source_client();
+        let known = KnownDamage::default();
         match Internal(source).has_lost_data(entry.target, &known, DamageSearch::Thorough).await {
             Ok(false) => {}
             Ok(true) => {

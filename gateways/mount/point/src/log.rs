@@ -96,7 +96,8 @@ mod tests {
         std::os::unix::fs::symlink(&path, &link).unwrap();
         let open =
             |path| RotatingLog::new(File::options().create(true).append(true).open(path).unwrap(), path);
-        let (mut one, mut other) = (open(&link), open(&path));
+        let mut one = open(&link);
+        let mut other = open(&path);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         for _ in 0..2 {
             one.file.set_len(LOG_BYTES_MAX).unwrap();

@@ -91,7 +91,8 @@ fn shortfall(lower: Protection, higher: Protection) -> String {
 fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
     let gone = Vec::from_iter(map.block_services.iter().filter(|info| flags::is_written_off(info.flags)));
     let pool = hardware.default_pool();
-    let (now, goal) = (hardware.protection(pool, 0), hardware.goal(pool));
+    let now = hardware.protection(pool, 0);
+    let goal = hardware.goal(pool);
     if gone.is_empty() || !hardware.falls_short_of(pool, goal) {
         return None;
     }
@@ -116,7 +117,8 @@ fn closed_before_upgrade(map: &pb::ClusterMapReply, hardware: &Hardware) -> Opti
     let ids = Vec::from_iter(closed.iter().map(|info| info.id));
     let with_them = Hardware::of(&targets::with_flags(map, &ids, 0, flags::DECOMMISSIONED));
     let pool = with_them.default_pool();
-    let (now, before) = (hardware.goal(pool), with_them.goal(pool));
+    let now = hardware.goal(pool);
+    let before = with_them.goal(pool);
     if !now.is_weaker_than(before) || !hardware.falls_short_of(pool, before) {
         return None;
     }
@@ -149,7 +151,8 @@ fn offer(map: &pb::ClusterMapReply) -> Option<Finding> {
 
 fn too_few(hardware: &Hardware) -> Option<Finding> {
     let pool = hardware.default_pool();
-    let (drives, losses) = (hardware.drives(pool), hardware.wanted_losses(pool));
+    let drives = hardware.drives(pool);
+    let losses = hardware.wanted_losses(pool);
     if drives == 0 || drives > losses.max(1) {
         return None;
     }

@@ -171,7 +171,8 @@ impl Site {
         if sizes.len() == 2 && sizes[0] == sizes[1] {
             self.target = 1;
         } else if is_whole {
-            let (before, after) = (before.capacity_bytes, after.capacity_bytes);
+            let before = before.capacity_bytes;
+            let after = after.capacity_bytes;
             assert!(
                 after >= before - before / 100,
                 "a new drive has shrunk the cluster from {before} to {after}"

@@ -136,7 +136,9 @@ impl Rack {
     }
 
     fn improve(&mut self, file: u64) -> bool {
-        let (span, disks, bad) = (self.spans[&file].clone(), Disks::of(&self.disk_map()), self.bad.clone());
+        let span = self.spans[&file].clone();
+        let disks = Disks::of(&self.disk_map());
+        let bad = self.bad.clone();
         let need = Need::of(&span, &disks, &bad);
         let has_changed = if need.lost() {
             false

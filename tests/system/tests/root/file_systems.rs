@@ -87,7 +87,8 @@ fn assert_is_stored(ctl: &Ctl, folder: &Path, name: &str) {
 
 fn files_are_read_back_after_a_kill_and_a_remount(file_system: FileSystem) {
     let scratch = scratch();
-    let (folder, data) = (scratch.path(), scratch.path().join("data"));
+    let folder = scratch.path();
+    let data = scratch.path().join("data");
     // Hard disks are written through the page cache, and flash is written past it.
     let classes = ["HDD", "FLASH"];
     let drives = classes.map(|class| LoopDrive::mount(file_system, &folder.join(class), DRIVE_BYTES));

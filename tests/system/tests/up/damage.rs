@@ -57,7 +57,8 @@ impl Scene {
         let (_, block) = self.block(file, index);
         assert!(offset < block.size as usize, "{block:?}");
         let segment = fs::File::options().read(true).write(true).open(&block.file).unwrap();
-        let (at, mut byte) = (u64::from(block.extent.data_at) + offset as u64, [0]);
+        let at = u64::from(block.extent.data_at) + offset as u64;
+        let mut byte = [0];
         segment.read_exact_at(&mut byte, at).unwrap();
         segment.write_all_at(&[byte[0] ^ 1], at).unwrap();
     }

@@ -63,13 +63,15 @@ fn hosts_are_upgraded_one_by_one_under_load() {
 #[test]
 fn a_mirror_that_0_5_0_has_ended_is_reported_and_restored() {
     let folder = scratch();
-    let (data, contents) = (folder.path().join("data"), bytes(700_000, 1));
+    let data = folder.path().join("data");
+    let contents = bytes(700_000, 1);
     let old = eggs_tests::measured_program(&old_programs("0.5.0").join("eggsctl"));
     let mut command = Up::command_of(old, &data, &["--disks", "2", "--lost-after", "1s"]);
     let up = Up::ready(Process::spawn("up", &mut command), &data);
     let ctl = up.ctl();
     ctl.run_with(["put", "-", "/f"], &contents).ok();
-    let (disk, aside) = (eggs_tests::default_disks(&data).remove(0), folder.path().join("aside"));
+    let disk = eggs_tests::default_disks(&data).remove(0);
+    let aside = folder.path().join("aside");
     std::fs::rename(&disk, &aside).unwrap();
     let parity = |ctl: &Ctl| ctl.ok("stat --json /f").json()["spans"][0]["parity"].clone();
     until("one copy", TOO_LONG, || (parity(&ctl) == 0).then_some(()));

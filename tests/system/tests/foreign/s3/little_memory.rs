@@ -17,7 +17,8 @@ fn parallel_transfers_fit_into_256_mib() {
     cluster.ctl.ok("mkdir /bucket");
     let contents = bytes(OBJECT_BYTES, 1);
     fs::write(cluster.path("object"), &contents).unwrap();
-    let (cgroup, address) = (MemoryCgroup::new(LIMIT_BYTES), reserve_port());
+    let cgroup = MemoryCgroup::new(LIMIT_BYTES);
+    let address = reserve_port();
     let mut gateway = Cluster::start_gateway(cgroup.confine(&mut cluster.gateway_command(address, &[])));
 
     let curl = |option: &str, file: &str| {

@@ -40,7 +40,8 @@ pub(crate) fn copy_disk(from: &Path, to: &Path) {
 #[test]
 fn drives_that_return_are_used_again_and_lose_no_space() {
     let folder = scratch();
-    let (drives, mut files) = (mount_drives(folder.path(), [256; 3]), Files::default());
+    let drives = mount_drives(folder.path(), [256; 3]);
+    let mut files = Files::default();
     let (up, ctl) = start_on(folder.path(), &drives);
     assert_eq!(files.add_two(&ctl), "2+1");
 
@@ -80,7 +81,8 @@ fn drives_that_return_are_used_again_and_lose_no_space() {
 #[test]
 fn an_older_copy_of_a_drive_does_not_count_until_it_is_repaired() {
     let folder = scratch();
-    let (drives, mut files) = (mount_drives(folder.path(), [256; 3]), Files::default());
+    let drives = mount_drives(folder.path(), [256; 3]);
+    let mut files = Files::default();
     let (up, ctl) = start_on(folder.path(), &drives);
     files.add_two(&ctl);
     let copy = folder.path().join("copy");
@@ -133,7 +135,8 @@ fn a_scrub_of_one_drive_finds_a_loss_that_stays_on_record_until_it_is_purged() {
 fn a_small_drive_adds_space_and_commands_that_cost_safety_ask_first() {
     let folder = scratch();
     let [a, b, c, small] = mount_drives(folder.path(), [128, 128, 128, 16]);
-    let (drives, mut files) = ([a, b, c], Files::default());
+    let drives = [a, b, c];
+    let mut files = Files::default();
     let (up, ctl) = start_on(folder.path(), &drives);
     files.add_two(&ctl);
     let free_bytes = |ctl: &Ctl| ctl.ok("df --json").json()["can_store"]["bytes"].as_u64().unwrap();

@@ -100,12 +100,14 @@ fn new_slot(folder: &Path, number: usize, rng: &mut impl Rng) -> Slot {
 #[test]
 fn health_is_true_after_every_event_of_the_hardware() {
     use Event::{Add, Corrupt, Drain, FailWrites, Restart, Return, RollBack, Unplug};
-    let (folder, mut rng) = (scratch(), rng("hardware"));
+    let folder = scratch();
+    let mut rng = rng("hardware");
     let slots =
         Vec::from_iter((0..rng.random_range(2..=4)).map(|number| new_slot(folder.path(), number, &mut rng)));
     let flags = Vec::from_iter(slots.iter().map(Slot::flag).chain(EAGER.map(str::to_owned)));
     let (up, ctl) = start(&folder.path().join("data"), &flags);
-    let (target, folder) = (table(slots.len()), folder.path().to_owned());
+    let target = table(slots.len());
+    let folder = folder.path().to_owned();
     let mut site = Site { up: Some(up), ctl, slots, folder, files: Files::default(), target };
     site.files.add_two(&site.ctl);
     let mut events =
@@ -183,7 +185,8 @@ impl Site {
     }
 
     fn roll_back(&mut self, index: usize) {
-        let (disk, copy) = (self.slots[index].disk(), self.folder.join("copy"));
+        let disk = self.slots[index].disk();
+        let copy = self.folder.join("copy");
         copy_disk(&disk, &copy);
         self.put();
         let is_harmless = self.spare() > 0;
@@ -278,7 +281,8 @@ impl Site {
             let is_starting = status["reasons"].to_string().contains("checking_shards");
             status["can_lose"]["devices"].as_i64().filter(|_| !is_starting).map(|claimed| (status, claimed))
         });
-        let (is_healthy, spare) = (status["health"] == "healthy", self.spare());
+        let is_healthy = status["health"] == "healthy";
+        let spare = self.spare();
         println!("can lose {claimed}, truly {spare}, target {}: {}", self.target, status["reasons"]);
         assert!(!is_healthy || spare >= self.target, "{status}");
         assert!(claimed <= spare.max(0), "{status}");
@@ -319,7 +323,8 @@ impl Site {
         });
         let contents = bytes(2 * MIB as usize, 1);
         let stored = runtime().block_on(async {
-            let (client, mut stored) = (self.up.as_ref().unwrap().client().await, 0);
+            let client = self.up.as_ref().unwrap().client().await;
+            let mut stored = 0;
             loop {
                 match client
                     .put(format!("/full{stored}"), &mut &contents[..], &Default::default(), &mut |_| {})

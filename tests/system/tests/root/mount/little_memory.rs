@@ -55,7 +55,8 @@ fn peak_mib_under_load(limit_mib: u64, files: [(usize, usize); 3]) -> u64 {
                 write(&path, random, file, mib);
                 let readers = READERS.min(mib);
                 for reader in 0..readers {
-                    let (path, share) = (path.clone(), mib / readers);
+                    let path = path.clone();
+                    let share = mib / readers;
                     scope.spawn(move || check(&path, random, file, reader * share..(reader + 1) * share));
                 }
             });

@@ -32,7 +32,8 @@ fn follow_to_new_address(laptop: &Machine, sum: &str) {
 
 fn a_host_gets_a_new_address(options: &str) {
     let site = Site::new();
-    let (server, laptop) = (site.machine("server", 1), site.machine("laptop", 2));
+    let server = site.machine("server", 1);
+    let laptop = site.machine("laptop", 2);
     server.init(options);
     let sum = server.store();
     log_in(&laptop, &server);
@@ -62,7 +63,8 @@ fn five_services_get_a_new_address() {
 #[test]
 fn up_gets_a_new_address_and_another_cluster_gets_no_login() {
     let site = Site::new();
-    let (server, laptop) = (site.machine("server", 1), site.machine("laptop", 2));
+    let server = site.machine("server", 1);
+    let laptop = site.machine("laptop", 2);
     let up = "eggsctl up --data /srv/up --listen 0.0.0.0:5000 --closed --advertise";
     server.ok(&format!("{up} 10.77.0.1 -d >&2"));
     let sum = server.store();
@@ -98,7 +100,8 @@ const NOTHING_IS_SET_UP: &str = r#"test ! -e /etc/eggsfs && test -z "$(ls -A /va
 #[test]
 fn a_reinstalled_system_is_told_to_restore() {
     let site = Site::new();
-    let (server, laptop) = (site.machine("server", 1), site.machine("laptop", 2));
+    let server = site.machine("server", 1);
+    let laptop = site.machine("laptop", 2);
     server.init(ONE_PROCESS);
     let sum = server.store();
     log_in(&laptop, &server);
@@ -125,7 +128,8 @@ fn a_reinstalled_system_is_told_to_restore() {
 #[test]
 fn disks_of_another_cluster_join_nothing_and_are_restored_without_the_secret() {
     let site = Site::new();
-    let (server, other) = (site.machine("server", 1), site.machine("other", 2));
+    let server = site.machine("server", 1);
+    let other = site.machine("other", 2);
     server.init(ONE_PROCESS);
     let sum = server.store();
     server.ok("eggsctl backup now");
@@ -149,7 +153,8 @@ fn disks_of_another_cluster_join_nothing_and_are_restored_without_the_secret() {
 #[test]
 fn a_host_that_advertises_a_name_is_reached_by_ipv4_and_ipv6() {
     let site = Site::new();
-    let (server, laptop) = (site.machine("server", 1), site.machine("laptop", 2));
+    let server = site.machine("server", 1);
+    let laptop = site.machine("laptop", 2);
     server.ok("ip addr add fd77::1/64 dev eth0 nodad && echo 10.77.0.1 server >> /etc/hosts");
     laptop.ok("ip addr add fd77::2/64 dev eth0 nodad && echo fd77::1 server >> /etc/hosts");
     server.init(ONE_PROCESS);
