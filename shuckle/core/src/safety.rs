@@ -226,7 +226,8 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
     // A reported block may belong to any span, and so may a whole disk.
     let (missing, present): (Vec<&pb::BlockServiceInfo>, Vec<_>) =
         used().partition(|disk| disk.may_lack_blocks());
-    let left: Vec<pb::Shape> = shapes(map).map(|(shape, _)| without(shape, &missing)).collect();
+    let mut left: Vec<pb::Shape> = shapes(map).map(|(shape, _)| without(shape, &missing)).collect();
+    limit_to_target_during_drain(&mut left, map);
     let metadata_hosts = metadata_hosts(map);
     let buckets = map
         .block_services
@@ -242,6 +243,18 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
         metadata_hosts,
     };
     (spare, Devices::of(map, &present, &left))
+}
+
+/// A drain lets the janitor lower the parity of fitted spans to the target at any moment, and the shards' counts show that only later.
+/// So parity above the target does not count while an admin drains a disk.
+fn limit_to_target_during_drain(shapes: &mut [pb::Shape], map: &pb::ClusterMapReply) {
+    if map.block_services.iter().all(|disk| flags::is_intended(disk.flags) || flags::is_bucket(disk.flags)) {
+        return;
+    }
+    let hardware = Hardware::of(map);
+    for shape in shapes.iter_mut().filter(|shape| shape.is_fitted()) {
+        shape.parity = shape.parity.min(hardware.goal(shape.pool()).parity);
+    }
 }
 
 /// How many of the hosts that serve a bucket can fail.

@@ -1,6 +1,6 @@
 //! What the cluster says that it can lose (RG-28).
 
-use eggs_proto::flags::{NO_READ, NO_WRITE};
+use eggs_proto::flags::{DECOMMISSIONED, NO_READ, NO_WRITE};
 use eggs_proto::spread::{disks_hash, domain_id};
 
 use super::*;
@@ -67,6 +67,19 @@ impl Registry {
     fn can_lose(&self) -> String {
         Safety::of(&self.map()).to_string()
     }
+}
+
+#[test]
+fn parity_that_a_drain_is_about_to_remove_does_not_count() {
+    let mut registry = Registry::counting();
+    let mut fitted = counts(&[2, 2, 2], &[]);
+    fitted.shapes[0].shape.as_mut().unwrap().set_fit(pb::Fit::AnyClass);
+    registry.count(1, Some(fitted.clone()));
+    assert_eq!(registry.can_lose(), "any 1 host or 2 disks");
+    let block_services = vec![2, 3, 5, 6, 8, 9];
+    registry.ok(&Op::SetFlags(pb::SetFlags { block_services, set: DECOMMISSIONED, ..Default::default() }));
+    registry.count(1, Some(fitted));
+    assert_eq!(registry.can_lose(), "any 1 disk, but no host");
 }
 
 #[test]
