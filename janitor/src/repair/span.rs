@@ -28,6 +28,8 @@ const LOST_TIMEOUT: Duration = Duration::from_secs(5);
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 /// How often a long repair checks that it is still needed.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
+/// This ends the reason why the span of an unpublished file cannot be moved.
+const UNFINISHED: &str = "; the file is unfinished, and is removed an hour after its writer has stopped";
 
 /// Blocks that are missing or damaged, although their disk works.
 pub(crate) type Bad = BTreeSet<(BlockServiceId, BlockId)>;
@@ -69,8 +71,15 @@ pub(crate) async fn fix(
         Wanted { need, only: Vec::new() }
     };
     let fixed = match replace(context, key, wanted).await {
-        Err(error) if error.refusal() == Some(Refusal::NoSpace) => {
-            return refit::narrow(context, key, bad, claims).await?.ok_or(error);
+        Err(ClientError::Refused { kind: kind @ Refusal::NoSpace, mut reason, path }) => {
+            if let Some(fixed) = refit::narrow(context, key, bad, claims).await? {
+                return Ok(fixed);
+            }
+            // Only the spans of published files can get a narrower layout.
+            if context.upkeep.attributes_of(key.file).await?.is_none() {
+                reason.push_str(UNFINISHED);
+            }
+            return Err(ClientError::Refused { kind, reason, path });
         }
         fixed => fixed?,
     };

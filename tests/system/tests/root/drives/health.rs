@@ -1,7 +1,8 @@
 //! The everyday events of hardware after which `healthy` must stay true (ADR 0090).
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use eggs_tests::{Ctl, TOO_LONG, Up, bytes, flip_block, run, scratch, stored_blocks, until};
 use serde_json::Value;
@@ -167,6 +168,30 @@ fn a_small_drive_adds_space_and_commands_that_cost_safety_ask_first() {
         assert!(asked.contains("only one copy") && asked.contains("Go on?"), "{asked}");
     }
     files.until_all_are(&ctl, "mirror1");
+}
+
+#[test]
+fn a_drain_waits_for_an_upload_that_is_too_wide_for_the_other_drives() {
+    let folder = scratch();
+    let drives = mount_drives(folder.path(), [384; 3]);
+    let (_up, ctl) = start_on(folder.path(), &drives);
+    // This is more than one span, so the first span is stored while the upload still waits for input.
+    let contents = bytes(70 << 20, 1);
+    let mut put = ctl.command(["put", "-", "/upload"]).stdin(Stdio::piped()).spawn().unwrap();
+    let mut input = put.stdin.take().unwrap();
+    input.write_all(&contents).unwrap();
+    let disk = disk_of(&drives[0]);
+    until("the first span", TOO_LONG, || (listed(&ctl, &disk)["blocks"].as_u64() > Some(0)).then_some(()));
+    ctl.ok(&format!("disk drain --yes {}", disk.display()));
+    until("status names the upload", TOO_LONG, || {
+        ctl.run(["status"]).text().contains("the file is unfinished").then_some(())
+    });
+
+    drop(input);
+    assert!(put.wait().unwrap().success());
+    assert_eq!(can_lose(&ctl, "devices"), 1);
+    let _away = take_away(&ctl, &drives[..2]);
+    assert!(ctl.run(["cat", "/upload"]).code(0).stdout == contents);
 }
 
 fn at_terminal(ctl: &Ctl, words: &str, typed: &str) -> eggs_tests::Outcome {
