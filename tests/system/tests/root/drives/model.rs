@@ -55,14 +55,20 @@ impl Slot {
         self.cover.is_none() && !self.fails_writes && !self.is_drained
     }
 
+    /// A drive that has failed writes works again after it was unplugged.
     fn unplug(&mut self, ctl: &Ctl) {
+        self.set_failing(false);
         self.cover.get_or_insert_with(|| Drive::mount(self.drive.path().to_owned(), 1));
         until("the drive is lost", TOO_LONG, || (listed(ctl, &self.disk())["state"] == "lost").then_some(()));
     }
 
     fn plug_in(&mut self, ctl: &Ctl) {
         self.cover = None;
-        until("the drive is back", TOO_LONG, || (listed(ctl, &self.disk())["problem"] == "").then_some(()));
+        self.set_failing(false);
+        until("the drive is back, and has passed its probe", TOO_LONG, || {
+            let listed = listed(ctl, &self.disk());
+            (listed["problem"] == "" && listed["read_only"] == false).then_some(())
+        });
     }
 
     /// ext4 rejects writes to immutable files, also if they are open already.
@@ -88,6 +94,11 @@ struct Site {
 /// The losses of a new cluster, by the table in the manual.
 fn table(drives: usize) -> i64 {
     [0, 0, 1, 1].get(drives).copied().unwrap_or(2)
+}
+
+/// A kill can leave a file of the janitor unfinished. If that is too wide for the other drives, a drain waits an hour for it to expire.
+fn waits_for_unfinished_file(reason: &serde_json::Value) -> bool {
+    reason["kind"] == "draining_disk" && reason["text"].to_string().contains("the file is unfinished")
 }
 
 fn new_slot(folder: &Path, number: usize, rng: &mut impl Rng) -> Slot {
@@ -154,12 +165,7 @@ impl Site {
 
     fn bring_all_back(&mut self) {
         for slot in &mut self.slots {
-            slot.cover = None;
-            slot.set_failing(false);
             slot.plug_in(&self.ctl);
-            until("a probe", TOO_LONG, || {
-                (listed(&self.ctl, &slot.disk())["read_only"] == false).then_some(())
-            });
         }
     }
 
@@ -307,8 +313,15 @@ impl Site {
     /// Once all drives work again, the cluster heals without a command, and holds what `df` says.
     fn check_recovery(&mut self) {
         self.bring_all_back();
-        let _ = self.ctl.run(["status", "--wait", "--timeout=110s"]).code(0);
-        assert!(self.spare() >= self.target);
+        until("the cluster has healed", TOO_LONG, || {
+            let status = self.ctl.run(["status", "--check", "--json"]).json();
+            if status["health"] == "healthy" {
+                assert!(self.spare() >= self.target, "{status}");
+                return Some(());
+            }
+            let has_only_unfinished = status["reasons"].as_array()?.iter().all(waits_for_unfinished_file);
+            (has_only_unfinished && self.spare() >= self.target).then_some(())
+        });
         self.files.read(&self.ctl);
         for slot in &self.slots {
             slot.drive.fill(
