@@ -11,7 +11,7 @@ use std::fmt;
 
 use eggs_proto::hardware::Hardware;
 use eggs_proto::spread::{domain_id, has_room};
-use eggs_proto::{Time, flags, pb};
+use eggs_proto::{Time, flags, pb, policy};
 
 pub use self::devices::{Devices, Restore};
 use crate::repairs::{Emptying, count, emptying};
@@ -227,7 +227,7 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
     let (missing, present): (Vec<&pb::BlockServiceInfo>, Vec<_>) =
         used().partition(|disk| disk.may_lack_blocks());
     let mut left: Vec<pb::Shape> = shapes(map).map(|(shape, _)| without(shape, &missing)).collect();
-    limit_to_target_during_drain(&mut left, map);
+    limit_to_new_spans(&mut left, map);
     let metadata_hosts = metadata_hosts(map);
     let buckets = map
         .block_services
@@ -245,15 +245,16 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
     (spare, Devices::of(map, &present, &left))
 }
 
-/// A drain lets the janitor lower the parity of fitted spans to the target at any moment, and the shards' counts show that only later.
-/// So parity above the target does not count while an admin drains a disk.
-fn limit_to_target_during_drain(shapes: &mut [pb::Shape], map: &pb::ClusterMapReply) {
-    if map.block_services.iter().all(|disk| flags::is_intended(disk.flags) || flags::is_bucket(disk.flags)) {
-        return;
-    }
+/// Limits the parity of fitted spans to the parity that new spans get. A writer, or the janitor during a drain, can store such a span at
+/// any moment, and the shards' counts show it only later.
+fn limit_to_new_spans(shapes: &mut [pb::Shape], map: &pb::ClusterMapReply) {
     let hardware = Hardware::of(map);
+    let parity_min = policy::fitting(&policy::of_root(map)).map_or(0, |fitting| fitting.parity_min);
     for shape in shapes.iter_mut().filter(|shape| shape.is_fitted()) {
-        shape.parity = shape.parity.min(hardware.goal(shape.pool()).parity);
+        if hardware.drives_alive(shape.pool()) > 0 {
+            let parity_of_new = hardware.protection(shape.pool(), parity_min).parity;
+            shape.parity = shape.parity.min(parity_of_new);
+        }
     }
 }
 

@@ -70,16 +70,19 @@ impl Registry {
 }
 
 #[test]
-fn parity_that_a_drain_is_about_to_remove_does_not_count() {
-    let mut registry = Registry::counting();
+fn parity_that_new_files_would_not_get_does_not_count() {
     let mut fitted = counts(&[2, 2, 2], &[]);
     fitted.shapes[0].shape.as_mut().unwrap().set_fit(pb::Fit::AnyClass);
-    registry.count(1, Some(fitted.clone()));
-    assert_eq!(registry.can_lose(), "any 1 host or 2 disks");
-    let block_services = vec![2, 3, 5, 6, 8, 9];
-    registry.ok(&Op::SetFlags(pb::SetFlags { block_services, set: DECOMMISSIONED, ..Default::default() }));
-    registry.count(1, Some(fitted));
-    assert_eq!(registry.can_lose(), "any 1 disk, but no host");
+    for (set, block_services) in
+        [(DECOMMISSIONED, vec![2, 3, 5, 6, 8, 9]), (NO_WRITE, vec![2, 3, 5, 6, 7, 8, 9])]
+    {
+        let mut registry = Registry::counting();
+        registry.count(1, Some(fitted.clone()));
+        assert_eq!(registry.can_lose(), "any 1 host or 2 disks");
+        registry.ok(&Op::SetFlags(pb::SetFlags { block_services, set, ..Default::default() }));
+        registry.count(1, Some(fitted.clone()));
+        assert_eq!(registry.can_lose(), "any 1 disk, but no host");
+    }
 }
 
 #[test]
