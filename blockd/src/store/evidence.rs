@@ -65,6 +65,25 @@ impl Store {
         })
     }
 
+    /// Sets the counter back to 0 on a disk that has lost blocks, so that the registry treats it as an older copy and has it checked. Call
+    /// this before the journal forgets the blocks.
+    pub(super) fn reset_counter(&mut self) {
+        self.counter.at_opening = 0;
+        *self.counter.value.get_mut() = 0;
+        if !self.read_only
+            && let Err(error) = self.write_durably(&self.root, COUNTER, &counter::encode(0))
+        {
+            tracing::warn!(path = %self.path.display(), %error, "the disk's counter was not reset");
+        }
+    }
+
+    /// Has the counter raised if it is 0, as on a disk of an earlier release. The registry could not notice a reset otherwise.
+    pub(super) fn start_counter(&self) {
+        if self.counter.at_opening == 0 && !self.read_only {
+            self.note_change();
+        }
+    }
+
     /// Notes that a request has written or erased blocks.
     pub(crate) fn note_change(&self) {
         self.counter.changes.fetch_add(1, Ordering::AcqRel);

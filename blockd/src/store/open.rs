@@ -159,8 +159,13 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     let journal = journal.filter(|_| !rewrite);
     let (journal, next) = journal.map_or((None, 1), |(journal, next)| (Some(journal), next));
     store.books = Mutex::new(Books::new(recovery.index, journal, next));
+    let cut_off = store.measure(&there)?;
+    if gone > 0 || cut_off > 0 {
+        store.reset_counter();
+    } else if !there.is_empty() {
+        store.start_counter();
+    }
     let store = Arc::new(store);
-    store.measure(&there)?;
     if !store.read_only {
         store.put_right(&to_erase, unfinished, rewrite).map_err(open_problem)?;
     }
@@ -362,8 +367,8 @@ impl Store {
     }
 
     /// Asks the file system for the sizes of the segments, and logs segments that are shorter than their known blocks
-    /// need. Reads will find these blocks to be corrupt.
-    fn measure(&self, there: &BTreeSet<u32>) -> Result<(), OpenProblem> {
+    /// need. Returns the number of these blocks. Reads will find them to be corrupt.
+    fn measure(&self, there: &BTreeSet<u32>) -> Result<u64, OpenProblem> {
         let mut lengths = BTreeMap::new();
         for &number in there {
             let stat = match rfs::statat(&self.segments, segment_name(number), rfs::AtFlags::SYMLINK_NOFOLLOW)
@@ -383,16 +388,17 @@ impl Store {
                 *cut.entry(place.segment).or_default() += 1;
             }
         }
-        if !cut.is_empty() {
+        let blocks: u64 = cut.values().sum();
+        if blocks > 0 {
             let mut segments: Vec<_> =
                 cut.keys().take(SEGMENTS_NAMED).map(|&number| segment_name(number)).collect();
             if cut.len() > SEGMENTS_NAMED {
                 segments.push("…".to_owned());
             }
-            tracing::warn!(path = %self.path.display(), segments = segments.join(", "), blocks = cut.values().sum::<u64>(),
+            tracing::warn!(path = %self.path.display(), segments = segments.join(", "), blocks,
                 "segments are shorter than what was written to them, and blocks are cut off");
         }
-        Ok(())
+        Ok(blocks)
     }
 
     /// Erases incomplete records, continues segments that are not full, and makes all of this durable.
