@@ -316,14 +316,16 @@ impl Store {
         self.options.is_borrowed || evidence::rejects_writes(&self.root)
     }
 
-    /// The space of the disk's file system, with none free while that is mounted read-only.
+    /// The space of the disk's file system, with none free while that is mounted read-only or has no free inodes.
     ///
     /// # Errors
     /// If the file system does not report it.
     pub fn space(&self) -> Result<Space, StoreError> {
         let stat = rfs::fstatvfs(&self.root).map_err(io_error("ask for free space"))?;
         let read_only = self.read_only || stat.f_flag.contains(rfs::StatVfsMountFlags::RDONLY);
-        let free = if read_only { 0 } else { stat.f_bavail };
+        // File systems without a fixed number of inodes report a total of 0.
+        let lacks_inodes = stat.f_files > 0 && stat.f_favail == 0;
+        let free = if read_only || lacks_inodes { 0 } else { stat.f_bavail };
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize).min(*CAPACITY_BYTES_MAX);
         Ok(Space { capacity_bytes: bytes(stat.f_blocks), free_bytes: bytes(free) })
     }

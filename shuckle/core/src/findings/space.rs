@@ -61,12 +61,23 @@ fn little_storable(map: &pb::ClusterMapReply) -> Option<Finding> {
             Some(lacks_room(Kind::NearlyFull, text).with_next(WRITES_FAIL))
         }
         Err(Shortage::Room(_)) => {
-            let text =
+            let mut text =
                 format!("the cluster is full: too few drives have room for a large file ({left} is left)");
+            let filled = Vec::from_iter(map.block_services.iter().filter(|info| is_filled_by_others(info)));
+            if !filled.is_empty() {
+                let places = disks::places(&filled);
+                text.push_str(&format!("; other files use most of the space or all inodes of {places}"));
+            }
             Some(Finding { severity: Severity::Critical, ..lacks_room(Kind::Full, text) })
         }
         Err(Shortage::Drives { needed, alive }) => too_few_disks(map, needed, alive),
     }
+}
+
+/// Whether a disk is full although the cluster's blocks take less than half of it.
+fn is_filled_by_others(info: &pb::BlockServiceInfo) -> bool {
+    let is_full = info.available_bytes < info.capacity_bytes / NEARLY_FULL_PARTS;
+    flags::writable(info.flags) && !info.read_only && is_full && info.used_bytes < info.capacity_bytes / 2
 }
 
 /// If the missing disks would be enough, their own findings say what to do.
