@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use eggs_proto::hardware::{Hardware, Pool};
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
+use eggs_proto::text::count;
 use eggs_proto::{flags, policy};
 use eggs_shuckle_core::targets::{self, LossesEffect};
 use eggs_trees::policy::{shortages, survival};
 
 use crate::stranded_files;
+
+const DOES_NOT_FIT: &str = "The stored files probably do not fit on the other drives. The cluster would be full until you add a drive.";
 
 /// The effect of setting and clearing flags of disks.
 #[derive(Debug, Clone)]
@@ -20,7 +23,7 @@ pub struct FlagChange {
     pub refusal: Option<String>,
     /// A sentence if the fitted layouts of `/` would survive less.
     pub lost_protection: Option<String>,
-    /// The sentences about exact layouts that would lack disks.
+    /// The sentences about disks or space that would be lacking.
     pub shortages: Vec<String>,
 }
 
@@ -38,9 +41,17 @@ impl FlagChange {
             let mut leaving = after.block_services.iter().filter(|disk| ids.contains(&disk.id));
             lacking.extend(leaving.find_map(|disk| stranded_files(&after, disk)));
         }
-        // The target may stay as it is only because it counts a drive that is dead.
+        if moves_blocks && lacking.is_empty() && fills_other_drives(map, &after, policies) {
+            lacking.push(DOES_NOT_FIT.to_owned());
+        }
+        // The target counts drives that are offline, so new files can lose more than the target does.
         let of_all_files = lost_protection(map, &after, policies, true).filter(|_| moves_blocks);
-        let lost_protection = of_all_files.or_else(|| lost_protection(map, &after, policies, false));
+        let lost_protection = match (of_all_files, lost_protection(map, &after, policies, false)) {
+            (Some(all), Some(new)) if all != new => Some(format!("files {all}, and for now new files {new}")),
+            (Some(all), _) => Some(format!("files {all}")),
+            (None, new) => new.map(|new| format!("new files {new}")),
+        };
+        let lost_protection = lost_protection.map(|outcome| format!("Afterwards, {outcome}."));
         FlagChange { after, refusal, lost_protection, shortages: lacking }
     }
 
@@ -60,6 +71,13 @@ pub fn risk_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<Stri
 /// Describes the cost if [`eggs_client::Client::set_losses`] would reduce the free space.
 pub fn cost_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<String> {
     let effect = LossesEffect::of(map, losses);
+    if let Some(wanted) = losses.filter(|&wanted| wanted > effect.after.parity) {
+        let wanted = count(wanted.into(), "loss", "losses");
+        return Some(format!(
+            "There are too few drives to survive {wanted}. Files get more parity when drives are added or put back into use, \
+             which may take all the space of those drives."
+        ));
+    }
     // The registry rejects a change that fills the cluster, so there is nothing to accept.
     let costs_space =
         effect.is_increase() && effect.free_bytes_after < effect.free_bytes && !effect.fills_cluster();
@@ -67,7 +85,7 @@ pub fn cost_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<Stri
         .then(|| format!("Files would survive the loss of {}, and {}.", effect.survived(), effect.cost()))
 }
 
-/// Compares the target, or else the protection that new files get from the drives that work.
+/// Compares the target, or else the protection that new files get from the drives that work. Returns the end of a sentence about files.
 fn lost_protection(
     map: &ClusterMapReply,
     after: &ClusterMapReply,
@@ -90,7 +108,17 @@ fn lost_protection(
         }
         (false, _) => return None,
     };
-    Some(format!("Afterwards, {} {outcome}.", if of_all_files { "files" } else { "new files" }))
+    Some(outcome)
+}
+
+/// Estimates whether the stored files would take all space of the remaining drives.
+fn fills_other_drives(map: &ClusterMapReply, after: &ClusterMapReply, policies: &Policies) -> bool {
+    let before = Hardware::of(map);
+    let after = Hardware::of(after);
+    let pool = before.default_pool();
+    let follows_drives = policy::fitting(policies).is_some() && !policy::root_spills(map);
+    let loses_working_drive = after.drives_alive(pool) < before.drives_alive(pool);
+    follows_drives && loses_working_drive && before.free_bytes_with(&after, pool) == 0
 }
 
 /// Returns whether any failure domain has several drives. If none has, losing a domain is the same as losing one drive.
