@@ -50,13 +50,27 @@ impl Upkeep {
     /// # Errors
     /// The file cannot be stored.
     pub async fn try_file(&self, directory: &Directory, size: u32) -> Result<Verified> {
+        Ok(self.try_layout(directory, size).await?.1)
+    }
+
+    /// Works like [`Upkeep::try_file`], and also returns the name of the layout that the file got, such as `mirror2`. That layout is narrower
+    /// than the usual one while drives are missing.
+    ///
+    /// # Errors
+    /// The file cannot be stored.
+    pub async fn try_layout(&self, directory: &Directory, size: u32) -> Result<(String, Verified)> {
         let mut eden = EdenFile::new(directory, WHAT.into(), file_attributes(&CreateOptions::default()));
         let verified = self.store_and_read(&mut eden, directory.rules.clone(), size).await;
         eden.abandon().await;
         verified
     }
 
-    async fn store_and_read(&self, eden: &mut EdenFile, rules: Arc<Rules>, size: u32) -> Result<Verified> {
+    async fn store_and_read(
+        &self,
+        eden: &mut EdenFile,
+        rules: Arc<Rules>,
+        size: u32,
+    ) -> Result<(String, Verified)> {
         let prepare = move || {
             // The period is a prime, so that neighbouring cells differ.
             let contents: BytesMut = (1..=251u8).cycle().take(size as usize).collect();
@@ -68,6 +82,9 @@ impl Upkeep {
         // The shard shows a writer the blocks of a span only until they are certified.
         let (file, uncertified) = eden.stat().await?;
         let mut verified = Verified::default();
+        let blocks = uncertified.pending.as_ref().and_then(|span| span.blocks.as_ref());
+        let layout =
+            blocks.map_or_else(|| layout_name(0, 0), |blocks| layout_name(blocks.data, blocks.parity));
         if let Some(span) = uncertified.pending {
             let span = Arc::new(StoredSpan::from_wire(span).map_err(ClientError::protocol)?);
             self.client.verify_span(file, &span, false, &mut verified).await;
@@ -78,7 +95,7 @@ impl Upkeep {
         if Crc::new(stored.crc, stored.size) != eden.sum() {
             return Err(ClientError::protocol("the shard has other contents than were written"));
         }
-        Ok(verified)
+        Ok((layout, verified))
     }
 }
 

@@ -37,7 +37,8 @@ pub async fn try_layouts(client: &Client, places: &[PolicyDirectory]) -> (Vec<St
     let mut tried = futures_util::stream::iter(tried.collect::<Vec<_>>()).buffered(AT_ONCE);
     while let Some((layout, place, outcome)) = tried.next().await {
         match outcome {
-            Ok(()) => worked.push(layout),
+            Ok(stored_as) if layout.split(' ').next() == Some(&stored_as) => worked.push(layout),
+            Ok(stored_as) => worked.push(format!("{stored_as} in place of {layout}")),
             Err((why, advice)) => {
                 let what = format!("{layout}, in {}: {why}", place.shown());
                 problems.push(problem(Kind::WriteFailed, what, advice));
@@ -47,15 +48,19 @@ pub async fn try_layouts(client: &Client, places: &[PolicyDirectory]) -> (Vec<St
     (worked, problems)
 }
 
-/// The error says what went wrong, and what to do.
-async fn try_file(client: &Client, directory: &Directory, size: u32) -> Result<(), (String, &'static str)> {
-    let verified = Upkeep::new(client).try_file(directory, size).await.map_err(|error| {
+/// Returns the name of the layout that the file got. The error says what went wrong, and what to do.
+async fn try_file(
+    client: &Client,
+    directory: &Directory,
+    size: u32,
+) -> Result<String, (String, &'static str)> {
+    let (layout, verified) = Upkeep::new(client).try_layout(directory, size).await.map_err(|error| {
         let is_denied = error.refusal() == Some(Refusal::PermissionDenied);
         let advice = if is_denied { "log in as a writer or an admin" } else { ADVICE };
         (format!("a file cannot be stored: {}", eggs_trees::Error::of("", error).reason()), advice)
     })?;
     match verified.findings.first() {
         Some(finding) => Err((format!("a file was stored, but not read back: {}", finding.message), ADVICE)),
-        None => Ok(()),
+        None => Ok(layout),
     }
 }
