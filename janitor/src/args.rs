@@ -55,8 +55,8 @@ pub struct Settings {
     #[arg(long, value_name = "TIME", default_value = "15min", value_parser = duration)]
     pub lost_after: Duration,
 
-    /// The most disks that the janitor removes at the same time. A host that is down with all of its disks counts as
-    /// one. If more disks, several such hosts, or half of all disks are down, an operator must decide
+    /// The most disks that the janitor removes at the same time. If more are down, an operator must decide. One
+    /// host that is down with all of its disks counts as one disk, as long as most disks of the cluster are up
     #[arg(long, value_name = "N", default_value_t = Limits::default().disks)]
     pub lost_max: u32,
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use eggs_proto::doubt::Destruction;
 use eggs_proto::hardware::Pool;
-use eggs_proto::{BlockServiceId, Time, backups, flags, pb};
+use eggs_proto::{BlockServiceId, Time, backups, pb};
 
 use crate::disks::{Disk, Disks, Presence};
 use crate::lost::{Limits, Verdict, Watch, silent};
@@ -28,8 +28,9 @@ pub fn write_offs(
     let mut verdict = watch.look(&disks, given_up, limits, now);
     let away = verdict.outlooks.iter().map(|outlook| BlockServiceId(outlook.block_service));
     let classes = BTreeSet::from_iter(away.filter_map(|id| Some(disks.get(id)?.storage_class)));
-    let useful =
-        BTreeSet::from_iter(classes.into_iter().filter(|&class| can_rebuild_from(class, &disks, map)));
+    let useful = BTreeSet::from_iter(
+        classes.into_iter().filter(|&class| can_rebuild_from(class, &disks, given_up, map)),
+    );
     let helps = |id: &BlockServiceId| disks.get(*id).is_some_and(|disk| useful.contains(&disk.storage_class));
     verdict.give_up.retain(helps);
     for outlook in &mut verdict.outlooks {
@@ -42,26 +43,34 @@ pub fn write_offs(
 }
 
 /// Whether some of the spans that may have blocks on disks of this class can be rebuilt on the disks that work.
-fn can_rebuild_from(class: u32, disks: &Disks, map: &pb::ClusterMapReply) -> bool {
+fn can_rebuild_from(
+    class: u32,
+    disks: &Disks,
+    given_up: &BTreeSet<BlockServiceId>,
+    map: &pb::ClusterMapReply,
+) -> bool {
     // Below level 3 the shards do not count their spans.
     let Some(spans) = &map.spans else { return true };
     let counts = spans.counts.iter().flat_map(|counts| &counts.shapes);
     let mut shapes = counts.filter_map(|count| count.shape.as_ref());
-    shapes.any(|shape| shape.pool().has(class) && can_rebuild(shape, disks))
+    shapes.any(|shape| shape.pool().has(class) && can_rebuild(shape, disks, given_up))
 }
 
-fn can_rebuild(shape: &pb::Shape, disks: &Disks) -> bool {
+/// `given_up` has the disks that are gone and still hold blocks. Spans have already left the other written-off disks.
+fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServiceId>) -> bool {
     let pool = if shape.is_fitted() { shape.pool() } else { Pool::Class(shape.storage_class) };
     // A fitted span needs a drive for each block, and any other only a disk.
-    let places = |counts: fn(&Disk) -> bool| {
-        let ids =
-            disks.iter().filter(|(_, disk)| pool.has(disk.storage_class) && counts(disk)).map(|(id, _)| id.0);
+    let places = |counts: &dyn Fn(BlockServiceId, &Disk) -> bool| {
+        let ids = disks
+            .iter()
+            .filter(|(id, disk)| pool.has(disk.storage_class) && counts(*id, disk))
+            .map(|(id, _)| id.0);
         BTreeSet::from_iter(ids.map(|id| if shape.is_fitted() { disks.drive(id) } else { id })).len()
     };
-    let missing = places(|disk| silent(disk) || flags::is_written_off(disk.flags)).min(shape.parity as usize);
+    let missing = places(&|id, disk| silent(disk) || given_up.contains(&id)).min(shape.parity as usize);
     let blocks_left = (shape.data as usize + shape.parity as usize).saturating_sub(missing);
-    let has_space = places(|disk| disk.takes_blocks() && disk.available_bytes > 0) > 0;
-    let has_spare_place = has_space && places(Disk::takes_blocks) > blocks_left;
+    let has_space = places(&|_, disk| disk.takes_blocks() && disk.available_bytes > 0) > 0;
+    let has_spare_place = has_space && places(&|_, disk| disk.takes_blocks()) > blocks_left;
     let has_narrower_layout = || disks.hardware().narrower(shape, shape.nominal_size(), 0).is_some();
     missing > 0 && (has_spare_place || has_narrower_layout())
 }
@@ -153,6 +162,7 @@ mod tests {
             (&[LOST, LOST, 0, 0], (1, 2), true),
             (&[LOST, 0, 0, 0], (1, 2), true),
             (&[LOST, 0, 0], (1, 0), false),
+            (&[LOST, LOST | DECOMMISSIONED | WRITTEN_OFF, 0, 0], (1, 2), false),
         ] {
             let limits = Limits { after: Some(Duration::ZERO), ..Limits::default() };
             let verdict = write_offs(

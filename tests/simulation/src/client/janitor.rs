@@ -243,8 +243,12 @@ impl Janitor {
         let apart = Duration::MAX;
         let limits = Limits { after: Some(self.give_up_after), disks: u32::MAX, share_percent: 100, apart };
         let now = self.calls.port.time();
-        let verdict =
-            gate::write_offs(&mut self.watch, &self.calls.map.borrow().whole, &BTreeSet::new(), &limits, now);
+        let verdict = {
+            let map = self.calls.map.borrow();
+            let is_gone = |id: &BlockServiceId| map.disks.presence(*id) == eggs_janitor_core::Presence::Gone;
+            let gone = map.disks.to_be_emptied().filter(is_gone).collect();
+            gate::write_offs(&mut self.watch, &map.whole, &gone, &limits, now)
+        };
         if !verdict.give_up.is_empty() {
             self.calls.decommission(&verdict.give_up, true).await;
             self.calls.refresh().await;
