@@ -96,7 +96,10 @@ impl Disk {
     pub(super) fn why(&self, problem: &OpenProblem) -> String {
         let vacant = matches!(problem, OpenProblem::Missing | OpenProblem::NotFormatted);
         if !vacant || !matches!(self.config.vacant, Vacant::Ask { .. }) {
-            return problem.to_string();
+            return match problem {
+                OpenProblem::NotFormatted => format!("{problem}, or its drive is not mounted"),
+                _ => problem.to_string(),
+            };
         }
         match self.state.lock().missed {
             Some(id) => format!(

@@ -46,7 +46,7 @@ fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding>
     };
     if !weak.iter().any(|(shape, _)| can_improve(shape, hardware)) {
         let advice = "bring missing drives back, free up space, or add drives. `eggsctl disk set-losses` asks for less";
-        let text = format!("{text}, and too few drives have room for more");
+        let text = format!("{text}, and too few drives are writable and have free space");
         return Some(Finding::degraded(Kind::LowParity, text, advice).with_title(title));
     }
     let advice = format!("the janitor adds it to finished files: `{WATCH}` shows the progress");

@@ -44,11 +44,13 @@ fn data_lost(map: &pb::ClusterMapReply) -> Option<Finding> {
     let is_empty = |id| emptying.iter().any(|(info, state)| info.id == id && *state == Emptying::Empty);
     if map.block_services.iter().any(|info| !flags::readable(info.flags) && !is_empty(info.id)) {
         advice.push_str(
-            "bring back the disks that are down, if you can: their blocks may make the files whole again\n",
+            "bring back the disks that are down, if you can: their blocks may make the files whole again. \
+             A disk that you have removed also needs `eggsctl disk drain --undo ID`\n",
         );
     }
     advice.push_str(&format!(
-        "list the damaged files and versions:\n  {command}\n\
+        "if a drive was replaced by an older copy (`eggsctl events` shows that), first put the newer one back\n\
+         list the damaged files and versions:\n  {command}\n\
          replace them from a good copy with `eggsctl sync`, or save their readable parts with `eggsctl get --salvage`\n\
          the cluster stays degraded while it has a damaged version, so then remove those from the history:\n  eggsctl purge PATH"
     ));
@@ -84,11 +86,13 @@ fn leaving_disk(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> Finding {
             .with_title(disks::title(&[info], "being drained"))
             .with_next("janitors move its blocks to other disks")
     } else {
-        let advice = match flags::is_written_off(info.flags) {
-            true => {
-                format!("{watch}. If the disk is intact, bring it back: it is used again without a command")
-            }
-            false => watch,
+        let is_online = info.flags & (flags::STALE | flags::LOST) == 0;
+        let advice = if flags::is_written_off(info.flags) {
+            format!("{watch}. If the disk is intact, bring it back: it is used again without a command")
+        } else if is_online {
+            format!("{watch}. The removed disk is online, and `{}` puts it back into use", undo_command(info))
+        } else {
+            watch
         };
         Finding::degraded(Kind::RepairingDisk, format!("repairing {progress}"), advice)
             .with_title(disks::title(&[info], "being rebuilt on other disks"))
