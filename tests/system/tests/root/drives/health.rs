@@ -1,10 +1,11 @@
 //! The everyday events of hardware after which `healthy` must stay true (ADR 0090).
 
+use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use eggs_tests::{Ctl, TOO_LONG, Up, bytes, flip_block, run, scratch, stored_blocks, until};
+use eggs_tests::{Ctl, TOO_LONG, Up, bytes, files_below, flip_block, run, scratch, stored_blocks, until};
 use serde_json::Value;
 
 use super::{Drive, Files, LARGE_BYTES, can_lose, layout, start, take_away, until_finding};
@@ -102,6 +103,72 @@ fn an_older_copy_of_a_drive_does_not_count_until_it_is_repaired() {
     assert_eq!(can_lose(&ctl, "devices"), 1);
     let _away = take_away(&ctl, &drives[1..2]);
     files.read(&ctl);
+}
+
+#[test]
+fn a_drive_with_missing_or_shortened_segments_is_checked_without_a_command() {
+    let folder = scratch();
+    let drives = mount_drives(folder.path(), [256; 3]);
+    let mut files = Files::default();
+    let (mut up, ctl) = start_on(folder.path(), &drives);
+    files.add_two(&ctl);
+    let remove: fn(&Path) = |segment| fs::remove_file(segment).unwrap();
+    let shorten: fn(&Path) =
+        |segment| fs::File::options().write(true).open(segment).unwrap().set_len(4096).unwrap();
+    for damage in [remove, shorten] {
+        up.stop();
+        files_below(&disk_of(&drives[0]).join("segments")).iter().for_each(|segment| damage(segment));
+        let (unrepaired, ctl) = start(&folder.path().join("data"), &["--no-janitor".to_owned()]);
+        until_finding(&ctl, "disk_unverified");
+        unrepaired.kill();
+
+        let ctl;
+        (up, ctl) = start_on(folder.path(), &drives);
+        assert_eq!(can_lose(&ctl, "devices"), 1);
+        ctl.ok("verify -r /");
+    }
+}
+
+#[test]
+fn a_drive_without_free_inodes_is_full_and_is_named() {
+    let folder = scratch();
+    let drives = mount_drives(folder.path(), [256; 2]);
+    let (_up, ctl) = start_on(folder.path(), &drives);
+    let remounted = Command::new("mount").args(["-o", "remount,nr_inodes=64"]).arg(&drives[0].0).status();
+    assert!(remounted.unwrap().success());
+    let other = drives[0].0.join("other");
+    fs::create_dir(&other).unwrap();
+    let mut names = 0..;
+    until("status names the drive", TOO_LONG, || {
+        while fs::write(other.join(names.next().unwrap().to_string()), "").is_ok() {}
+        let named = format!("all inodes of host-1:{}", disk_of(&drives[0]).display());
+        ctl.run(["status"]).text().contains(&named).then_some(())
+    });
+    fs::remove_dir_all(other).unwrap();
+    drop(ctl.run(["status", "--wait"]).code(0));
+}
+
+#[test]
+fn a_drain_that_does_not_fit_asks_first_and_doctor_names_the_real_layout() {
+    let folder = scratch();
+    let drives = mount_drives(folder.path(), [64; 3]);
+    let (_up, ctl) = start_on(folder.path(), &drives);
+    let free_bytes = || ctl.ok("df --json").json()["can_store"]["bytes"].as_u64().unwrap();
+    let capacity = free_bytes();
+    for number in 0..capacity * 2 / 3 / LARGE_BYTES as u64 {
+        ctl.run_with(["put", "-", &format!("/{number}")], &bytes(LARGE_BYTES, number)).ok();
+    }
+    until("the drives report their use", TOO_LONG, || (free_bytes() < capacity * 2 / 5).then_some(()));
+    let disk = disk_of(&drives[0]);
+    let asked = at_terminal(&ctl, &format!("disk drain {}", disk.display()), "n\n").code(1).text();
+    assert!(asked.contains("do not fit on the other drives"), "{asked}");
+    let asked = at_terminal(&ctl, "disk set-losses 3", "n\n").code(1).text();
+    assert!(asked.contains("too few drives to survive 3 losses"), "{asked}");
+
+    let _away = take_away(&ctl, &drives[..1]);
+    until("doctor names the layout", TOO_LONG, || {
+        ctl.run(["doctor", "--write"]).text().contains("mirror2 in place of 2+1").then_some(())
+    });
 }
 
 #[test]
