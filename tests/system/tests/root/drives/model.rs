@@ -334,10 +334,19 @@ impl Site {
             };
             self.slots.iter().all(is_reported).then(|| self.can_store("bytes"))
         });
+        // The janitor may be storing files again, and their old blocks take space until they are erased.
+        let mut stored = 0;
+        until(&format!("the cluster takes the {claimed} bytes that `df` claims"), TOO_LONG, || {
+            stored = self.fill(stored);
+            (stored + (8 * MIB).max(claimed / 8) >= claimed).then_some(())
+        });
+    }
+
+    /// Writes files until the cluster is full. Returns their total size, including the `stored` bytes of earlier calls.
+    fn fill(&self, mut stored: u64) -> u64 {
         let contents = bytes(2 * MIB as usize, 1);
-        let stored = runtime().block_on(async {
+        runtime().block_on(async {
             let client = self.up.as_ref().unwrap().client().await;
-            let mut stored = 0;
             loop {
                 match client
                     .put(format!("/full{stored}"), &mut &contents[..], &Default::default(), &mut |_| {})
@@ -348,8 +357,6 @@ impl Site {
                     Err(error) => panic!("{error}"),
                 }
             }
-        });
-        // Garbage that is erased meanwhile makes more space.
-        assert!(stored + (8 * MIB).max(claimed / 8) >= claimed, "{stored} stored, {claimed} claimed");
+        })
     }
 }
