@@ -34,6 +34,15 @@ impl Service {
         stores.filter_map(|store| Some((store.identity().service.0, store.counter()?.value))).collect()
     }
 
+    /// Records that the registry has accepted a heartbeat with these [`Service::counters`].
+    pub(crate) fn accept_counters(&self, accepted: Vec<(u64, u64)>) {
+        let stores = self.disks().iter().filter_map(|disk| disk.store().ok());
+        for store in stores.filter(|store| accepted.contains(&(store.identity().service.0, 0))) {
+            store.start_counter();
+        }
+        self.last_report().accepted.send_replace(Some(accepted));
+    }
+
     /// Waits a moment until the registry knows of all changes to the disks. Call this before the registration or the registry stops.
     /// Otherwise a copy of a disk that lacks only the last second would pass for the disk.
     pub async fn report_last_changes(&self) {

@@ -63,7 +63,7 @@ impl Service {
             let registered = || tracing::info!(address, "registered");
             let answered = |answer: Result<&pb::Registered, &pb::Error>| {
                 if answer.is_ok() {
-                    self.last_report().accepted.send_replace(Some(counters.lock().clone()));
+                    self.accept_counters(counters.lock().clone());
                 }
                 self.answered(&told.lock(), answer.err())
             };

@@ -35,6 +35,7 @@
 //! - **BL-14** A prefix of a bucket is encrypted from its beginning or never. An encrypted one has no byte of a block or a backup in plain
 //!   text, and a changed or swapped object there is corrupt. A host without its key serves nothing of it, and reports no damage.
 //! - **BL-15** A disk's counter rises with the first heartbeat after a block was written or erased. It is durable before it is reported.
+//!   It falls to 0 if the disk is opened with blocks missing or cut off.
 //! - **BL-16** After a write has failed, the disk is reported as read-only until a trial write has succeeded.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.

@@ -77,9 +77,11 @@ impl Store {
         }
     }
 
-    /// Has the counter raised if it is 0, as on a disk of an earlier release. The registry could not notice a reset otherwise.
-    pub(super) fn start_counter(&self) {
-        if self.counter.at_opening == 0 && !self.read_only {
+    /// Schedules a rise of a counter that is still 0, as on a disk of an earlier release, so that the registry can notice a later reset.
+    /// Call this only after the registry has accepted the 0, which may be the only evidence of lost blocks.
+    pub(crate) fn start_counter(&self) {
+        let is_unchanged = self.counter.changes.load(Ordering::Acquire) == 0;
+        if self.counter.at_opening == 0 && is_unchanged && !self.read_only && self.totals().blocks > 0 {
             self.note_change();
         }
     }

@@ -146,11 +146,15 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
         Some((recovery, journal, next)) => (recovery, Some((journal, next))),
         None => (Recovery::default(), None),
     };
-    let gone = recovery.found(&there);
+    let in_missing_segments = recovery.index.blocks().filter(|(_, place)| !there.contains(&place.segment));
+    let displaced: Vec<BlockId> = in_missing_segments.map(|(block, _)| block).collect();
+    recovery.found(&there);
+    let to_erase = looking.look_through(&mut recovery, &there)?;
+    // After a power cut, the journal may not know that a compaction has moved blocks. The search above has found those again.
+    let gone = displaced.into_iter().filter(|&block| recovery.index.get(block).is_none()).count();
     if gone > 0 {
         tracing::error!(path = %path.display(), blocks = gone, "segments are gone, and their blocks with them");
     }
-    let to_erase = looking.look_through(&mut recovery, &there)?;
     let unfinished = looking.unfinished;
     let rewrite = recovery.changed || !to_erase.is_empty() || journal.is_none();
     store.next_segment = AtomicU64::new(u64::from(recovery.next_segment()));
@@ -162,8 +166,6 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     let cut_off = store.measure(&there)?;
     if gone > 0 || cut_off > 0 {
         store.reset_counter();
-    } else if !there.is_empty() {
-        store.start_counter();
     }
     let store = Arc::new(store);
     if !store.read_only {
@@ -384,7 +386,8 @@ impl Store {
         }
         let mut cut = BTreeMap::<u32, u64>::new();
         for (_, place) in self.books.lock().index.blocks() {
-            if lengths.get(&place.segment).is_some_and(|&length| length < u64::from(place.extent().end)) {
+            let data_end = u64::from(place.extent().data_at) + u64::from(place.size);
+            if lengths.get(&place.segment).is_some_and(|&length| length < data_end) {
                 *cut.entry(place.segment).or_default() += 1;
             }
         }

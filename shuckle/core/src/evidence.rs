@@ -63,7 +63,7 @@ pub(crate) fn follow(
     }
     if op.went_back.contains(&report.id) {
         disk_scrubs::start(row, pb::ScrubReason::WentBack, time);
-        let what = "is an older copy of itself, or has missing or shortened files: it is checked";
+        let what = "is an older copy of itself, or has missing or shortened segment files: it is checked";
         disk_scrubs::note(tx, time, row, "disk_went_back", what)?;
     }
     Ok(())

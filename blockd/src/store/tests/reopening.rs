@@ -68,6 +68,27 @@ fn a_copy_takes_the_place_of_a_marked_original() {
 }
 
 #[test]
+fn only_blocks_that_are_really_lost_reset_the_counter() {
+    let counter_at_opening = |folder: &Path| open_small(folder).counter().unwrap().at_opening;
+    let (folder, all, old_place) = moved();
+    fs::write(folder.path().join("counter"), eggs_blockd_core::counter::encode(7)).unwrap();
+    // A power cut has kept the removal of the compacted segment, and has lost the journal's entries about the copies.
+    fs::remove_file(segment_path(folder.path(), old_place.segment)).unwrap();
+    assert_eq!(counter_at_opening(folder.path()), 7);
+
+    let new_place = place(&open_small(folder.path()), all[0].0);
+    fs::remove_file(segment_path(folder.path(), new_place.segment)).unwrap();
+    for _ in 0..2 {
+        assert_eq!(counter_at_opening(folder.path()), 0);
+    }
+    write_all(&open_small(folder.path()), &all);
+    let store = open_small(folder.path());
+    assert!(!store.has_uncounted_changes());
+    store.start_counter();
+    assert!(store.has_uncounted_changes());
+}
+
+#[test]
 fn a_copy_is_durable_before_the_original_is_given_up() {
     let (folder, all, lay) = moved();
     let refused = try_open(folder.path(), vec![fault(Doing::Sync, ".seg", Some(Errno::IO), 1)]);

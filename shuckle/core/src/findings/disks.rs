@@ -170,7 +170,7 @@ fn unverified(disks: &[&BlockServiceInfo]) -> Finding {
     let went_back =
         |info: &&BlockServiceInfo| info.scrub.is_some_and(|scrub| scrub.reason() == ScrubReason::WentBack);
     let state = match disks.iter().any(went_back) {
-        true => "older than the cluster remembers or missing files, and may lack blocks",
+        true => "older than the cluster remembers or missing segment files, and may lack blocks",
         false => "damaged in more places than are recorded",
     };
     let command = "eggsctl scrub";

@@ -49,7 +49,8 @@ fn data_lost(map: &pb::ClusterMapReply) -> Option<Finding> {
         );
     }
     advice.push_str(&format!(
-        "if a drive was replaced by an older copy (`eggsctl events` shows that), first put the newer one back\n\
+        "if a drive was replaced by an older copy (`eggsctl events` lists suspects), first put the newer one back. \
+         Keep the copy, which may have the latest files\n\
          list the damaged files and versions:\n  {command}\n\
          replace them from a good copy with `eggsctl sync`, or save their readable parts with `eggsctl get --salvage`\n\
          the cluster stays degraded while it has a damaged version, so then remove those from the history:\n  eggsctl purge PATH"
