@@ -81,6 +81,7 @@
 //!   hosts healthy until it can tell whether there is a cut.
 //! - **RG-28** The cluster survives the loss of as many hosts, disks or devices as it says that it can lose, with the spans that were certified when
 //!   the shards last counted. It gives no number unless the leader of every shard has reported counts that go by the disks of the map.
+//!   The numbers never exceed the parity that a new fitted span would get.
 //! - **RG-33** The history is bounded: 744 samples, 5,000 events, 4,096 problems and three times 10,000 audit entries. A sample has no
 //!   traffic of a time that no leader has watched. A problem has one event for its beginning, whoever leads.
 //! - **RG-34** From level 3 on, an entry of the audit log is stored if and only if its change is, under the name that the port has found.

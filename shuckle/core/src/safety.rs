@@ -226,8 +226,8 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
     // A reported block may belong to any span, and so may a whole disk.
     let (missing, present): (Vec<&pb::BlockServiceInfo>, Vec<_>) =
         used().partition(|disk| disk.may_lack_blocks());
-    let mut left: Vec<pb::Shape> = shapes(map).map(|(shape, _)| without(shape, &missing)).collect();
-    limit_to_new_spans(&mut left, map);
+    let left: Vec<pb::Shape> = shapes(map).map(|(shape, _)| without(shape, &missing)).collect();
+    let losses_max = parity_of_new_spans(map);
     let metadata_hosts = metadata_hosts(map);
     let buckets = map
         .block_services
@@ -238,24 +238,24 @@ fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
             .iter()
             .map(|shape| shape.spare_domains() / most)
             .chain(buckets.map(spare_servers))
-            .fold(metadata_hosts, u32::min),
-        disks: left.iter().map(pb::Shape::spare_disks).min(),
+            .fold(metadata_hosts.min(losses_max), u32::min),
+        disks: left.iter().map(|shape| shape.spare_disks().min(losses_max)).min(),
         metadata_hosts,
     };
-    (spare, Devices::of(map, &present, &left))
+    let mut devices = Devices::of(map, &present, &left);
+    devices.spare = devices.spare.map(|spare| spare.min(losses_max));
+    (spare, devices)
 }
 
-/// Limits the parity of fitted spans to the parity that new spans get. A writer, or the janitor during a drain, can store such a span at
-/// any moment, and the shards' counts show it only later.
-fn limit_to_new_spans(shapes: &mut [pb::Shape], map: &pb::ClusterMapReply) {
+/// Returns the least parity that a new fitted span would get beside the existing ones, or `u32::MAX` if there are none. A writer, or the
+/// janitor during a drain, can store such a span at any moment, and the shards' counts show it only later.
+fn parity_of_new_spans(map: &pb::ClusterMapReply) -> u32 {
     let hardware = Hardware::of(map);
     let parity_min = policy::fitting(&policy::of_root(map)).map_or(0, |fitting| fitting.parity_min);
-    for shape in shapes.iter_mut().filter(|shape| shape.is_fitted()) {
-        if hardware.drives_alive(shape.pool()) > 0 {
-            let parity_of_new = hardware.protection(shape.pool(), parity_min).parity;
-            shape.parity = shape.parity.min(parity_of_new);
-        }
-    }
+    let pools: BTreeSet<_> =
+        shapes(map).filter(|(shape, _)| shape.is_fitted()).map(|(shape, _)| shape.pool()).collect();
+    let writable = pools.into_iter().filter(|&pool| hardware.drives_alive(pool) > 0);
+    writable.map(|pool| hardware.protection(pool, parity_min).parity).min().unwrap_or(u32::MAX)
 }
 
 /// How many of the hosts that serve a bucket can fail.

@@ -161,6 +161,11 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Ve
             Ok(Spare { disks: Some(0), .. }) if lacks_blocks(map) => {
                 (Verdict::AtRisk, "some files may be at risk".to_owned(), can_lose)
             }
+            Ok(Spare { disks: Some(0), .. })
+                if safety.spans.is_some_and(|spans| spans.without_parity == 0) && has_closed_disk(map) =>
+            {
+                (Verdict::Attention, "new files get no redundancy".to_owned(), can_lose)
+            }
             Ok(Spare { disks: Some(0), .. }) => {
                 (Verdict::Attention, "some files have no redundancy".to_owned(), can_lose)
             }
@@ -225,6 +230,10 @@ pub(super) fn unreadable(map: &ClusterMapReply) -> impl Iterator<Item = &BlockSe
 /// Whether blocks that files need cannot be read now.
 fn lacks_blocks(map: &ClusterMapReply) -> bool {
     needed(map).any(BlockServiceInfo::may_lack_blocks)
+}
+
+fn has_closed_disk(map: &ClusterMapReply) -> bool {
+    map.block_services.iter().any(|info| info.read_only || !flags::writable(info.flags))
 }
 
 fn sentence(words: &str) -> String {

@@ -73,15 +73,16 @@ impl Registry {
 fn parity_that_new_files_would_not_get_does_not_count() {
     let mut fitted = counts(&[2, 2, 2], &[]);
     fitted.shapes[0].shape.as_mut().unwrap().set_fit(pb::Fit::AnyClass);
-    for (set, block_services) in
-        [(DECOMMISSIONED, vec![2, 3, 5, 6, 8, 9]), (NO_WRITE, vec![2, 3, 5, 6, 7, 8, 9])]
-    {
+    for (set, block_services, expected) in [
+        (DECOMMISSIONED, vec![2, 3, 5, 6, 8, 9], "any 1 host or 1 disk"),
+        (NO_WRITE, vec![2, 3, 4, 5, 6, 7, 8, 9], "no host and no disk"),
+    ] {
         let mut registry = Registry::counting();
         registry.count(1, Some(fitted.clone()));
         assert_eq!(registry.can_lose(), "any 1 host or 2 disks");
         registry.ok(&Op::SetFlags(pb::SetFlags { block_services, set, ..Default::default() }));
         registry.count(1, Some(fitted.clone()));
-        assert_eq!(registry.can_lose(), "any 1 disk, but no host");
+        assert_eq!(registry.can_lose(), expected);
     }
 }
 
