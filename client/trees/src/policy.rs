@@ -241,16 +241,32 @@ impl Trees {
     /// Predicts how a change would harm new files in a directory: they could not be written, or would survive fewer losses. Returns one
     /// sentence for each risk, and changes nothing.
     pub async fn policy_risks(&self, path: &ClusterPath, change: &PolicyChange) -> Result<Vec<String>> {
-        let new_values = Vec::from_iter(change.stored.iter().filter_map(|(_, value)| value.clone()));
-        if new_values.is_empty() {
+        if change.stored.is_empty() {
             return Ok(Vec::new());
         }
-        let before = self.client.policies(path).await.about(path)?.effective;
+        let DirectoryPolicies { mut own, effective: before } =
+            self.client.policies(path).await.about(path)?;
+        for (kind, value) in &change.stored {
+            let value = value.clone().unwrap_or_default();
+            match kind {
+                PolicyKind::PolicySpan => own.span = value.span,
+                PolicyKind::PolicyBlock => own.block = value.block,
+                _ => {}
+            }
+        }
+        let parent = path.parent();
+        let inherited = if parent == *path {
+            Policies::default()
+        } else {
+            // A user may have rights only below the parent.
+            self.client.policies(&parent).await.map_or_else(|_| before.clone(), |found| found.effective)
+        };
         let map = self.client.cluster_map().await.about("")?;
-        let merged = new_values.into_iter().fold(before.clone(), |rest, value| inherit(value, &rest));
-        let after = complete(merged, map.layouts.as_ref());
-        let blocking = shortages(&after, &map.block_services).into_iter().filter(|it| it.prevents_writes);
-        Ok(blocking.map(|shortage| shortage.to_string()).chain(lower_parity(&before, &after)).collect())
+        let after = complete(inherit(own, &inherited), map.layouts.as_ref());
+        let known = shortages(&before, &map.block_services);
+        let mut blocking = shortages(&after, &map.block_services);
+        blocking.retain(|shortage| shortage.prevents_writes && !known.contains(shortage));
+        Ok(blocking.iter().map(ToString::to_string).chain(lower_parity(&before, &after)).collect())
     }
 
     fn apply_change<'a>(

@@ -107,6 +107,9 @@ struct PolicyUnset {
     /// If less is kept than before, begin at once instead of a day later
     #[arg(long)]
     now: bool,
+    /// Do not ask first if new files would have less redundancy, or could not be written
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     json: JsonFlag,
     /// The directory
@@ -120,23 +123,24 @@ struct PolicyUnset {
 impl Policy {
     pub async fn run(self, context: &Context) -> Outcome {
         let trees = context.trees().await?;
-        let (path, json, change) = match self.command {
+        let (path, json, yes, change) = match self.command {
             PolicyCommand::Get { path, json } => {
                 return get(context, &trees, &path, json.json).await;
             }
             PolicyCommand::Set(PolicySet { path, json, policies, now, yes }) => {
                 let change =
                     policies.into_iter().try_fold(PolicyChange::new().at_once(now), PolicyChange::set)?;
-                // A script may set a layout before it adds the disks. It gets the warnings after the change.
-                if is_interactive() && !yes && !json.json {
-                    accept_risks(&trees.policy_risks(&path, &change).await?, false).await?;
-                }
-                (path, json, change)
+                (path, json, yes, change)
             }
-            PolicyCommand::Unset(PolicyUnset { path, json, kinds, now }) => {
-                (path, json, kinds.into_iter().fold(PolicyChange::new().at_once(now), PolicyChange::unset))
+            PolicyCommand::Unset(PolicyUnset { path, json, kinds, now, yes }) => {
+                let change = kinds.into_iter().fold(PolicyChange::new().at_once(now), PolicyChange::unset);
+                (path, json, yes, change)
             }
         };
+        // Scripts are not asked, and their output stays as it was in earlier releases.
+        if is_interactive() && !yes && !json.json {
+            accept_risks(&trees.policy_risks(&path, &change).await?, false).await?;
+        }
         let changed = trees.change_policies(&path, &change).await?;
         let former = trees.former_policies(&path).await?;
         let out = &context.out;

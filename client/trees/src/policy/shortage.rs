@@ -6,7 +6,7 @@ use eggs_client::Policies;
 use eggs_proto::flags;
 use eggs_proto::hardware::{Hardware, Request, Shortage as Lack};
 use eggs_proto::limits::CLASS_CLOUD;
-use eggs_proto::pb::{BlockServiceInfo, Shape};
+use eggs_proto::pb::{BlockServiceInfo, Shape, SpanRule};
 use eggs_proto::policy::{self, class_name, layout_name};
 use eggs_proto::text::count;
 
@@ -74,13 +74,23 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
     warnings
 }
 
-/// Returns a warning if large files would get less parity on disks under the policies `after` than under `before`.
+/// Returns a warning if spans of some size would get less parity on disks under the policies `after` than under `before`.
 pub(super) fn lower_parity(before: &Policies, after: &Policies) -> Option<String> {
-    let (_, old) = policy::longest_span(before)?;
-    let (_, new) = policy::longest_span(after)?;
-    let is_on_disks = new.storage_class != u32::from(CLASS_CLOUD);
-    (is_on_disks && new.parity < old.parity)
-        .then(|| format!("Afterwards, new files {}.", survival(new.parity)))
+    policy::longest_span(after).filter(|(_, layout)| layout.storage_class != u32::from(CLASS_CLOUD))?;
+    let old_rules = &before.span.as_ref()?.rules;
+    let new_rules = &after.span.as_ref()?.rules;
+    let lowered = |size: u32| {
+        let new = parity_of(new_rules, size)?;
+        (new < parity_of(old_rules, size)?).then_some(new)
+    };
+    let least = old_rules.iter().chain(new_rules).filter_map(|rule| lowered(rule.max_size)).min()?;
+    Some(format!("Afterwards, new files {}.", survival(least)))
+}
+
+/// Returns the parity of a span of this size, or `None` if it is stored inline.
+fn parity_of(rules: &[SpanRule], size: u32) -> Option<u32> {
+    let rule = rules.iter().find(|rule| rule.max_size >= size).or(rules.last())?;
+    (rule.data > 0).then_some(rule.parity)
 }
 
 /// Describes what files with this parity survive, as the end of a sentence about them.
