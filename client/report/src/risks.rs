@@ -71,18 +71,22 @@ pub fn risk_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<Stri
 /// Describes the cost if [`eggs_client::Client::set_losses`] would reduce the free space.
 pub fn cost_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<String> {
     let effect = LossesEffect::of(map, losses);
-    if let Some(wanted) = losses.filter(|&wanted| wanted > effect.after.parity) {
-        let wanted = count(wanted.into(), "loss", "losses");
-        return Some(format!(
-            "There are too few drives to survive {wanted}. Files get more parity when drives are added or put back into use, \
-             which may take all the space of those drives."
-        ));
-    }
     // The registry rejects a change that fills the cluster, so there is nothing to accept.
     let costs_space =
         effect.is_increase() && effect.free_bytes_after < effect.free_bytes && !effect.fills_cluster();
     costs_space
         .then(|| format!("Files would survive the loss of {}, and {}.", effect.survived(), effect.cost()))
+}
+
+/// Returns a warning if there are too few drives for this number of losses, so that part of its cost comes later.
+pub fn later_cost_of_losses(map: &ClusterMapReply, losses: u32) -> Option<String> {
+    (losses > LossesEffect::of(map, Some(losses)).after.parity).then(|| {
+        format!(
+            "There are too few drives to survive {}. Files get further parity when drives are added or put back into use, \
+             which may take all the space of those drives.",
+            count(losses.into(), "loss", "losses")
+        )
+    })
 }
 
 /// Compares the target, or else the protection that new files get from the drives that work. Returns the end of a sentence about files.

@@ -133,12 +133,12 @@ impl Hardware {
         self.data_bytes(pool, self.protection(pool, 0), AVAILABLE)
     }
 
-    /// An estimate of the bytes of large files that fit once all files meet the target of `stronger`, which has the same drives.
-    pub fn free_bytes_with(&self, stronger: &Hardware, pool: Pool) -> u64 {
+    /// An estimate of the bytes of large files that fit once all files are stored on the drives of `other`, and meet its target.
+    pub fn free_bytes_with(&self, other: &Hardware, pool: Pool) -> u64 {
         let empty =
             |hardware: &Hardware| hardware.data_bytes(pool, hardware.protection(pool, 0), WITHOUT_BLOCKS);
         let stored = empty(self).saturating_sub(self.free_bytes(pool));
-        empty(stronger).saturating_sub(stored)
+        empty(other).saturating_sub(stored)
     }
 }
 

@@ -4,7 +4,8 @@ use clap::{Args, Subcommand};
 use eggs_proto::hardware::LOSSES_MAX;
 use eggs_proto::{flags, pb, policy};
 use eggs_report::{
-    FlagChange, cost_of_losses, disks, heard_map, offered_redundancy, redundancy, risk_of_losses,
+    FlagChange, cost_of_losses, disks, heard_map, later_cost_of_losses, offered_redundancy, redundancy,
+    risk_of_losses,
 };
 
 use crate::args::{JsonFlag, SecretArgs};
@@ -204,6 +205,10 @@ impl Disk {
                 let client = context.admin(&secret).await?;
                 let map = heard_map(client).await?;
                 // A script that asks for more redundancy gets no warning.
+                let later_cost = losses.0.and_then(|losses| later_cost_of_losses(&map, losses));
+                if let Some(warning) = later_cost.filter(|_| is_interactive()) {
+                    crate::output::complain(&format!("warning: {warning}"));
+                }
                 let cost = cost_of_losses(&map, losses.0).filter(|_| is_interactive());
                 accept_risks(risk_of_losses(&map, losses.0).or(cost).as_slice(), yes).await?;
                 client.set_losses(losses.0).await?;

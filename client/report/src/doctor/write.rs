@@ -37,8 +37,15 @@ pub async fn try_layouts(client: &Client, places: &[PolicyDirectory]) -> (Vec<St
     let mut tried = futures_util::stream::iter(tried.collect::<Vec<_>>()).buffered(AT_ONCE);
     while let Some((layout, place, outcome)) = tried.next().await {
         match outcome {
-            Ok(stored_as) if layout.split(' ').next() == Some(&stored_as) => worked.push(layout),
-            Ok(stored_as) => worked.push(format!("{stored_as} in place of {layout}")),
+            Ok(stored_as) => {
+                let name = match layout.split_once(" on ") {
+                    Some((_, class)) => format!("{stored_as} on {class}"),
+                    None => layout,
+                };
+                if !worked.contains(&name) {
+                    worked.push(name);
+                }
+            }
             Err((why, advice)) => {
                 let what = format!("{layout}, in {}: {why}", place.shown());
                 problems.push(problem(Kind::WriteFailed, what, advice));

@@ -163,11 +163,13 @@ fn a_drain_that_does_not_fit_asks_first_and_doctor_names_the_real_layout() {
     let asked = at_terminal(&ctl, &format!("disk drain {}", disk.display()), "n\n").code(1).text();
     assert!(asked.contains("do not fit on the other drives"), "{asked}");
     let asked = at_terminal(&ctl, "disk set-losses 3", "n\n").code(1).text();
+    assert!(asked.contains("would not fit"), "{asked}");
     assert!(asked.contains("too few drives to survive 3 losses"), "{asked}");
 
     let _away = take_away(&ctl, &drives[..1]);
     until("doctor names the layout", TOO_LONG, || {
-        ctl.run(["doctor", "--write"]).text().contains("mirror2 in place of 2+1").then_some(())
+        let written = ctl.run(["doctor", "--write", "--json"]).json()["written"].to_string();
+        (written.contains("mirror2 on") && !written.contains("2+1")).then_some(())
     });
 }
 
@@ -223,11 +225,15 @@ fn a_small_drive_adds_space_and_commands_that_cost_safety_ask_first() {
     let too_wide = at_terminal(&ctl, "policy set / span=10+4", "n\n").code(1).text();
     assert!(too_wide.contains("needs 14") && too_wide.contains("Go on?"), "{too_wide}");
     assert!(!at_terminal(&ctl, "policy set / stripe=1M", "").code(0).text().contains("Go on?"));
+    ctl.ok("mkdir /scratch /scratch/kept");
+    ctl.ok("policy set /scratch span=mirror1");
+    ctl.ok("policy set /scratch/kept span=mirror2");
     let drain = format!("disk drain {}", paths[1..].join(" "));
     for (command, answer, code) in [
         (&drain[..], "n\n", 1),
         ("disk set-losses 0", "\n", 1),
-        ("policy set / span=mirror1", "n\n", 1),
+        ("policy set / span=1M:mirror1,64M:2+1", "n\n", 1),
+        ("policy unset /scratch/kept span", "n\n", 1),
         (&drain, "y\n", 0),
     ] {
         assert_eq!(can_lose(&ctl, "devices"), 1);
