@@ -56,7 +56,8 @@ fn can_rebuild_from(
     shapes.any(|shape| shape.pool().has(class) && can_rebuild(shape, disks, given_up))
 }
 
-/// `given_up` has the disks that are gone and still hold blocks. Spans have already left the other written-off disks.
+/// Whether a span of this shape with blocks on the missing disks can be rebuilt. `given_up` has the disks that are gone and still hold
+/// blocks. Spans have already left the other written-off disks.
 fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServiceId>) -> bool {
     let pool = if shape.is_fitted() { shape.pool() } else { Pool::Class(shape.storage_class) };
     // A fitted span needs a drive for each block, and any other only a disk.
@@ -162,7 +163,6 @@ mod tests {
             (&[LOST, LOST, 0, 0], (1, 2), true),
             (&[LOST, 0, 0, 0], (1, 2), true),
             (&[LOST, 0, 0], (1, 0), false),
-            (&[LOST, LOST | DECOMMISSIONED | WRITTEN_OFF, 0, 0], (1, 2), false),
         ] {
             let limits = Limits { after: Some(Duration::ZERO), ..Limits::default() };
             let verdict = write_offs(
@@ -179,6 +179,16 @@ mod tests {
             );
             assert_eq!(verdict.outlooks[0].hold() == pb::RepairHold::None, is_useful);
         }
+    }
+
+    #[test]
+    fn a_written_off_disk_counts_as_missing_until_it_is_empty() {
+        let map = map(&[LOST, LOST | DECOMMISSIONED | WRITTEN_OFF, 0, 0], 1, 2);
+        let limits = Limits { after: Some(Duration::ZERO), ..Limits::default() };
+        let written_off =
+            |given_up| write_offs(&mut Watch::default(), &map, &given_up, &limits, Time(1)).give_up;
+        assert_eq!(written_off([BlockServiceId(2)].into()), [BlockServiceId(1)]);
+        assert_eq!(written_off(BTreeSet::new()), []);
     }
 
     #[test]

@@ -28,7 +28,7 @@ const LOST_TIMEOUT: Duration = Duration::from_secs(5);
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 /// How often a long repair checks that it is still needed.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
-/// This ends the reason why the span of an unpublished file cannot be moved.
+/// Appended to the error when there is no place for the span of an unpublished file.
 const UNFINISHED: &str = "; the file is unfinished, and is removed an hour after its writer has stopped";
 
 /// Blocks that are missing or damaged, although their disk works.

@@ -89,6 +89,7 @@ struct Site {
     files: Files,
     /// The least number of losses that the admin has asked for.
     target: i64,
+    was_killed: bool,
 }
 
 /// The losses of a new cluster, by the table in the manual.
@@ -119,7 +120,8 @@ fn health_is_true_after_every_event_of_the_hardware() {
     let (up, ctl) = start(&folder.path().join("data"), &flags);
     let target = table(slots.len());
     let folder = folder.path().to_owned();
-    let mut site = Site { up: Some(up), ctl, slots, folder, files: Files::default(), target };
+    let mut site =
+        Site { up: Some(up), ctl, slots, folder, files: Files::default(), target, was_killed: false };
     site.files.add_two(&site.ctl);
     let mut events =
         [Unplug, Return, FailWrites, RollBack, Corrupt, Add, Drain, Restart].repeat(rounds(1) as usize);
@@ -148,6 +150,7 @@ impl Site {
             Event::Drain if self.intended().count() > 1 => self.drain(index),
             _ => {
                 self.up.take().unwrap().kill();
+                self.was_killed = true;
                 self.start(None);
             }
         }
@@ -319,8 +322,9 @@ impl Site {
                 assert!(self.spare() >= self.target, "{status}");
                 return Some(());
             }
-            let has_only_unfinished = status["reasons"].as_array()?.iter().all(waits_for_unfinished_file);
-            (has_only_unfinished && self.spare() >= self.target).then_some(())
+            let reasons = status["reasons"].as_array()?;
+            let has_only_unfinished = !reasons.is_empty() && reasons.iter().all(waits_for_unfinished_file);
+            (self.was_killed && has_only_unfinished && self.spare() >= self.target).then_some(())
         });
         self.files.read(&self.ctl);
         for slot in &self.slots {
