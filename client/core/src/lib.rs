@@ -36,7 +36,7 @@
 //! - **CL-16** If both a shard and the coordinator can do an operation, the client asks only one of them. It asks
 //!   the other only after the shard's log has refused the operation: never after silence, nor after a refusal that
 //!   is not in the log.
-//! - **CL-17** `publish` removes nothing of the old tree until `PUBLISH_PAUSE` after it has marked its top.
+//! - **CL-52** `publish` removes nothing of the old tree until `PUBLISH_PAUSE` after it has marked its top.
 //! - **LE-5** A holder relies on its lease for 4/5 of the lifetime from when it sent the last renewal that was answered. It does not give
 //!   the lease back while a publication under it may still happen.
 //! - **CL-20** A block whose host is silent goes elsewhere, if there is another place, and new spans avoid that host until it

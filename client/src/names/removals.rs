@@ -1,4 +1,4 @@
-//! Reading a tree while [`Client::publish`] replaces it (CL-17).
+//! Reading a tree while [`Client::publish`] replaces it (CL-52).
 //!
 //! The old tree is removed name by name, and a reader that has found one of its directories must not take the rest for the whole.
 //! So `publish` marks the top of the old tree ([`Client::begin_removal`]), and waits for [`PUBLISH_PAUSE`] before it removes
