@@ -143,3 +143,11 @@ pub(super) fn rejects_writes(root: &OwnedFd) -> bool {
     is_mounted_read_only(root)
         || rfs::openat(root, IDENTITY_FILE, flags, Mode::empty()).err() == Some(Errno::ROFS)
 }
+
+/// Whether creating a file in the folder `segments` fails because the file system is read-only. On some kernels, such as Debian 12's 6.1,
+/// only a real change shows that ext4 has stopped writing. This wakes a working drive, so it is not for periodic checks of one.
+pub(super) fn rejects_new_file(segments: &OwnedFd) -> bool {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let created = rfs::openat(segments, PROBE, flags, Mode::from_raw_mode(0o600));
+    created.and_then(|_| rfs::unlinkat(segments, PROBE, AtFlags::empty())) == Err(Errno::ROFS)
+}

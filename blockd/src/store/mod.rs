@@ -313,7 +313,9 @@ impl Store {
 
     /// Whether its file system takes no writes now.
     pub fn mounted_read_only(&self) -> bool {
-        self.options.is_borrowed || evidence::rejects_writes(&self.root)
+        self.options.is_borrowed
+            || evidence::rejects_writes(&self.root)
+            || self.read_only && evidence::rejects_new_file(&self.segments)
     }
 
     /// The space of the disk's file system, with none free while that is mounted read-only or has no free inodes.

@@ -22,7 +22,7 @@ use rustix::io::Errno;
 
 use super::backups::Backups;
 use super::books::{Books, JOURNAL, JournalFile, PIECE_ENTRIES};
-use super::evidence::{Counter, rejects_writes};
+use super::evidence::{Counter, rejects_new_file, rejects_writes};
 use super::files::{DiskFile, Faults};
 use super::format::{
     DIRECTORY, OpenError, OpenProblem, check_owner, identity, lock as lock_folder, open_root,
@@ -105,7 +105,7 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     };
     let stat = rfs::fstat(&root).map_err(OpenProblem::io("look at the directory"))?;
     let space = rfs::fstatvfs(&root).map_err(OpenProblem::io("ask for free space"))?;
-    let read_only = options.is_borrowed || rejects_writes(&root);
+    let read_only = options.is_borrowed || rejects_writes(&root) || rejects_new_file(&segments);
     let counter = Counter::read(&root).map_err(OpenProblem::io("read its counter"))?;
     let share = space.f_blocks.saturating_mul(space.f_frsize) / SEGMENT_SHARE;
     let share = share.clamp(SEGMENT_BYTES_MIN, u64::from(SEGMENT_BYTES_MAX)) as u32;
