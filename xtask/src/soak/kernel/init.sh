@@ -33,12 +33,13 @@ echo +memory >/new/sys/fs/cgroup/cgroup.subtree_control
 ip link set lo up
 
 # From here on, the kernel loads modules when they are needed. FUSE and loop devices have no nodes in /dev until theirs are loaded.
+# XFS and btrfs are loaded early, too, because a mount fails if another test is just loading its module.
 mount -o bind "/new$(cat /kernel)/lib/modules" /new/lib/modules
 mkdir /new/dev/.guest
 cp /bin/busybox /run /new/dev/.guest/
 ln -s busybox /new/dev/.guest/modprobe
 echo /dev/.guest/modprobe >/proc/sys/kernel/modprobe
-chroot /new /dev/.guest/modprobe -a fuse loop
+chroot /new /dev/.guest/modprobe -a fuse loop xfs btrfs
 chmod 666 /new/dev/fuse
 
 echo "running on Linux $(uname -r)"
