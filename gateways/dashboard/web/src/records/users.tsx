@@ -69,7 +69,10 @@ function Renew({ name, onAdded, onClose }: DialogProps & { name: string }) {
   };
   return (
     <Ask title={`New login for ${name}`} verb="Make login" isRisky act={act} onClose={onClose}>
-      <p>The old login ends, also for mounts and programs that use it now. The role, the grants and the access keys stay.</p>
+      <p>
+        The old login ends, also for mounts and programs that use it now. So do the share links and access keys that this user has created.
+        The role and the grants stay.
+      </p>
     </Ask>
   );
 }
