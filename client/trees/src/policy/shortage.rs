@@ -94,7 +94,6 @@ fn parity_of(rules: &[SpanRule], size: u32) -> Option<u32> {
 }
 
 /// Describes what files with this parity survive, as the end of a sentence about them.
-#[doc(hidden)]
 pub fn survival(parity: u32) -> String {
     match parity {
         0 => "have only one copy".to_owned(),
