@@ -31,7 +31,9 @@ pub use eggs_report_core::*;
 pub use error::{Error, Result};
 pub use health::{check_health, heard_map, old_policies};
 pub use replicas::{Goal, ReplicaChange};
-pub use risks::{FlagChange, cost_of_losses, later_cost_of_losses, risk_of_losses};
+pub use risks::{
+    FlagChange, cost_of_losses, is_root_served, later_cost_of_losses, risk_of_losses, root_policies,
+};
 pub use stop::obstacle_to_stop;
 pub use top::Top;
 pub use wait::Wait;

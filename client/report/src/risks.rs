@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use eggs_client::Client;
 use eggs_proto::hardware::{Hardware, Pool};
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::text::count;
-use eggs_proto::{flags, policy};
+use eggs_proto::{InodeId, flags, policy};
 use eggs_shuckle_core::targets::{self, LossesEffect};
 use eggs_trees::policy::{shortages, survival};
 
@@ -61,14 +62,32 @@ impl FlagChange {
     }
 }
 
-/// Returns a warning if [`eggs_client::Client::set_losses`] would reduce the redundancy.
+/// Returns whether the shard that stores the root directory has a leader.
+pub fn is_root_served(map: &ClusterMapReply) -> bool {
+    map.groups.iter().any(|place| place.group == u32::from(InodeId::ROOT.shard().0) && place.alive)
+}
+
+/// Returns the current policies of the root directory, as [`FlagChange::of`] needs them.
+///
+/// The map's copy of the policies can be a few seconds old. This function uses that copy only if the root's shard
+/// does not reply, because disks must be removable while that shard is down.
+pub async fn root_policies(client: &Client, map: &ClusterMapReply) -> Policies {
+    if is_root_served(map)
+        && let Ok(policies) = client.policies("/").await
+    {
+        return policies.effective;
+    }
+    policy::of_root(map)
+}
+
+/// Returns a warning if [`Client::set_losses`] would reduce the redundancy.
 pub fn risk_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<String> {
     let effect = LossesEffect::of(map, losses);
     let is_lower = effect.after.parity < effect.before.parity;
     is_lower.then(|| format!("Afterwards, new files {}.", survival(effect.after.parity)))
 }
 
-/// Describes the cost if [`eggs_client::Client::set_losses`] would reduce the free space.
+/// Describes the cost if [`Client::set_losses`] would reduce the free space.
 pub fn cost_of_losses(map: &ClusterMapReply, losses: Option<u32>) -> Option<String> {
     let effect = LossesEffect::of(map, losses);
     // The registry rejects a change that fills the cluster, so there is nothing to accept.

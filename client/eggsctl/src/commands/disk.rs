@@ -1,11 +1,12 @@
 //! `disk`: lists, adds, replaces, drains and removes disks, and sets their flags.
 
 use clap::{Args, Subcommand};
+use eggs_client::Client;
 use eggs_proto::hardware::LOSSES_MAX;
-use eggs_proto::{flags, pb, policy};
+use eggs_proto::{flags, pb};
 use eggs_report::{
     FlagChange, cost_of_losses, disks, heard_map, later_cost_of_losses, offered_redundancy, redundancy,
-    risk_of_losses,
+    risk_of_losses, root_policies,
 };
 
 use crate::args::{JsonFlag, SecretArgs};
@@ -238,15 +239,22 @@ impl Chosen {
         if is_careful {
             disks::check_removal(&map, &ids)?;
         }
-        self.accept(&map, &ids, set, clear).await?;
+        self.accept(client, &map, &ids, set, clear).await?;
         client.set_flags(&ids, set, clear).await?;
         print(context, client.cluster_map().await?, &ids, self.json.json)?;
         context.out.flush()?;
         Ok(ids)
     }
 
-    async fn accept(&self, map: &pb::ClusterMapReply, ids: &[u64], set: u32, clear: u32) -> Outcome {
-        let change = FlagChange::of(map, &policy::of_root(map), ids, set, clear);
+    async fn accept(
+        &self,
+        client: &Client,
+        map: &pb::ClusterMapReply,
+        ids: &[u64],
+        set: u32,
+        clear: u32,
+    ) -> Outcome {
+        let change = FlagChange::of(map, &root_policies(client, map).await, ids, set, clear);
         match &change.refusal {
             Some(why) => Err(Failure::refused("", why)),
             None => accept_risks(&change.risks(), self.yes || self.json.json).await,
@@ -261,7 +269,7 @@ impl Chosen {
         let is_written_off =
             |disk: &pb::BlockServiceInfo| ids.contains(&disk.id) && flags::is_written_off(disk.flags);
         if map.block_services.iter().any(is_written_off) {
-            self.accept(&map, &ids, flags::DECOMMISSIONED, 0).await?;
+            self.accept(client, &map, &ids, flags::DECOMMISSIONED, 0).await?;
         }
         client.forget_block_services(&ids).await?;
         if self.json.json { print(context, map, &ids, true) } else { Ok(()) }

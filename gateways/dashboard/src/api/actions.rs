@@ -14,7 +14,7 @@ use eggs_shuckle_core::safety::Safety;
 use eggs_trees::policy::shortages;
 use serde::{Deserialize, Serialize};
 
-use super::answer::{is_root_served, unreadable};
+use super::answer::unreadable;
 use super::{DONE, Done, Input, Params, Routes};
 use crate::caller::Caller;
 use crate::error::{Code, Result};
@@ -98,11 +98,7 @@ async fn act(caller: Caller, Input(Order { action, accepted_warning }): Input<Or
 
 async fn look(caller: &Caller, action: &Action) -> Result<(Effect, ClusterMapReply)> {
     let map = eggs_report::heard_map(&caller.client).await.map_err(|error| Code::Unavailable.with(error))?;
-    // Disks must be removable while the shard of the root is down.
-    let policies = match is_root_served(&map) {
-        true => caller.client.policies("/").await?.effective,
-        false => policy::of_root(&map),
-    };
+    let policies = eggs_report::root_policies(&caller.client, &map).await;
     Ok((effect(&map, &policies, action)?, map))
 }
 

@@ -15,7 +15,7 @@ use eggs_client::ListOptions;
 use eggs_proto::access::Role;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::{InodeId, Time, flags, policy};
-use eggs_report::{Backups, CanLose, doctor};
+use eggs_report::{Backups, CanLose, doctor, is_root_served};
 use eggs_shuckle_core::findings::{self, Finding};
 use eggs_shuckle_core::repairs::{self, Emptying, count, emptying};
 use eggs_shuckle_core::safety::{Devices, Safety, Spare, Unknown};
@@ -69,10 +69,6 @@ enum Verdict {
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/answer", get(answer))
-}
-
-pub(super) fn is_root_served(map: &ClusterMapReply) -> bool {
-    map.groups.iter().any(|place| place.group == u32::from(InodeId::ROOT.shard().0) && place.alive)
 }
 
 async fn answer(State(state): State<Arc<Shared>>, who: Who) -> Result<Json<Value>> {

@@ -1,8 +1,8 @@
 //! `drain`: moves everything off a host, or puts it back into use.
 
 use clap::Args;
-use eggs_proto::{BlockServiceId, policy};
-use eggs_report::{LeftOnHost, drain_disks, drain_host, drain_risks};
+use eggs_proto::BlockServiceId;
+use eggs_report::{LeftOnHost, drain_disks, drain_host, drain_risks, root_policies};
 use eggs_trees::About;
 use serde::Serialize;
 
@@ -59,7 +59,8 @@ impl Drain {
         let client = context.admin(&self.secret).await?;
         if !self.undo {
             let map = client.cluster_map().await.about(&self.host)?;
-            let change = drain_risks(&map, &policy::of_root(&map), &self.host, self.disks);
+            let policies = root_policies(client, &map).await;
+            let change = drain_risks(&map, &policies, &self.host, self.disks);
             if let Some(why) = &change.refusal {
                 return Err(Failure::refused(&self.host, why));
             }
