@@ -359,7 +359,8 @@ fn what_damage_has_taken_is_called_lost() {
         (problems.contains("lost more blocks than") && problems.contains("eggsctl verify -r /")).then_some(())
     });
     let whole = |task: &Value| task["about"].is_null() && task["spans_lost"].as_u64() > Some(0);
-    assert!(cluster.repairs().iter().any(whole), "{:?}", cluster.repairs());
+    // The registry records the first loss before the janitor has finished its round and reported all of them.
+    until("the janitor reports them", LIMIT, || cluster.repairs().iter().any(whole).then_some(()));
     assert!(cluster.metric("eggs_janitor_lost_spans") > 0.0);
     until("the registry shows them", LIMIT, || {
         (cluster.metric("eggs_shuckle_lost_spans") > 0.0).then_some(())
