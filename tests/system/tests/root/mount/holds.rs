@@ -45,10 +45,18 @@ fn sync(directory: &Path) -> std::io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
+/// FUSE has supported `statx`, which returns a file's birth time, since Linux 6.6.
+fn fuse_reports_birth_times() -> bool {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let numbers = release.split(|c: char| !c.is_ascii_digit()).take(2);
+    numbers.map(|number| number.parse::<u32>().unwrap()).ge([6, 6])
+}
+
 /// All that `stat` says of the entries of a tree, but for the numbers of blocks.
 fn facts(path: &Path, below: &Path, all: &mut BTreeMap<String, String>) {
     let it = fs::symlink_metadata(path.join(below)).unwrap();
-    let times = (it.mtime(), it.mtime_nsec(), it.ctime(), it.ctime_nsec(), it.created().unwrap());
+    let created = fuse_reports_birth_times().then(|| it.created().unwrap());
+    let times = (it.mtime(), it.mtime_nsec(), it.ctime(), it.ctime_nsec(), created);
     all.insert(below.display().to_string(), format!("{} {:o} {} {times:?}", it.ino(), it.mode(), it.len()));
     if it.is_dir() {
         names(&path.join(below)).iter().for_each(|name| facts(path, &below.join(name), all));
