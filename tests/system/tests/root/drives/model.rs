@@ -89,7 +89,7 @@ struct Site {
     files: Files,
     /// The least number of losses that the admin has asked for.
     target: i64,
-    was_killed: bool,
+    was_restarted: bool,
 }
 
 /// The losses of a new cluster, by the table in the manual.
@@ -97,9 +97,14 @@ fn table(drives: usize) -> i64 {
     [0, 0, 1, 1].get(drives).copied().unwrap_or(2)
 }
 
-/// A kill can leave a file of the janitor unfinished. If that is too wide for the other drives, a drain waits an hour for it to expire.
+/// A restart can leave a file of the janitor unfinished. A drain waits up to an hour for that file to expire if
+/// it has an incomplete span on the drive, or if it is too wide for the other drives.
 fn waits_for_unfinished_file(reason: &serde_json::Value) -> bool {
-    reason["kind"] == "draining_disk" && reason["text"].to_string().contains("the file is unfinished")
+    let text = reason["text"].to_string();
+    let names_file = ["the file is unfinished", "file is being written", "files are being written"]
+        .iter()
+        .any(|words| text.contains(words));
+    reason["kind"] == "draining_disk" && names_file
 }
 
 fn new_slot(folder: &Path, number: usize, rng: &mut impl Rng) -> Slot {
@@ -121,7 +126,7 @@ fn health_is_true_after_every_event_of_the_hardware() {
     let target = table(slots.len());
     let folder = folder.path().to_owned();
     let mut site =
-        Site { up: Some(up), ctl, slots, folder, files: Files::default(), target, was_killed: false };
+        Site { up: Some(up), ctl, slots, folder, files: Files::default(), target, was_restarted: false };
     site.files.add_two(&site.ctl);
     let mut events =
         [Unplug, Return, FailWrites, RollBack, Corrupt, Add, Drain, Restart].repeat(rounds(1) as usize);
@@ -150,7 +155,6 @@ impl Site {
             Event::Drain if self.intended().count() > 1 => self.drain(index),
             _ => {
                 self.up.take().unwrap().kill();
-                self.was_killed = true;
                 self.start(None);
             }
         }
@@ -160,6 +164,7 @@ impl Site {
         let flags = Vec::from_iter(EAGER.map(str::to_owned).into_iter().chain(new_disk));
         let (up, ctl) = start(&self.folder.join("data"), &flags);
         (self.up, self.ctl) = (Some(up), ctl);
+        self.was_restarted = true;
     }
 
     fn intended(&self) -> impl Iterator<Item = &Slot> {
@@ -316,17 +321,23 @@ impl Site {
     /// Once all drives work again, the cluster heals without a command, and holds what `df` says.
     fn check_recovery(&mut self) {
         self.bring_all_back();
+        let mut printed = serde_json::Value::Null;
         until("the cluster has healed", TOO_LONG, || {
             let status = self.ctl.run(["status", "--check", "--json"]).json();
+            if status["reasons"] != printed {
+                printed = status["reasons"].clone();
+                println!("healing: {printed}");
+            }
             if status["health"] == "healthy" {
                 assert!(self.spare() >= self.target, "{status}");
                 return Some(());
             }
             let reasons = status["reasons"].as_array()?;
             let has_only_unfinished = !reasons.is_empty() && reasons.iter().all(waits_for_unfinished_file);
-            (self.was_killed && has_only_unfinished && self.spare() >= self.target).then_some(())
+            (self.was_restarted && has_only_unfinished && self.spare() >= self.target).then_some(())
         });
         self.files.read(&self.ctl);
+        self.write_until_all_drives_are_used();
         for slot in &self.slots {
             slot.drive.fill(
                 eggs_blockd_core::admission::reserve(slot.drive.capacity_bytes()) + slot.mib / 16 * MIB,
@@ -343,6 +354,22 @@ impl Site {
         until(&format!("the cluster takes the {claimed} bytes that `df` claims"), TOO_LONG, || {
             stored = self.fill(stored);
             (stored + (8 * MIB).max(claimed / 8) >= claimed).then_some(())
+        });
+    }
+
+    /// The shards learn that a drive works again a moment after the registry. Until then they choose narrower
+    /// layouts, which take more space than `df` assumes.
+    fn write_until_all_drives_are_used(&mut self) {
+        let domain_of = |slot: &Slot| listed(&self.ctl, &slot.disk())["failure_domain"].to_string();
+        let mut unused: BTreeSet<String> = self.intended().map(domain_of).collect();
+        until("every drive has got a new block", TOO_LONG, || {
+            let path = format!("/{}", self.files.0.len());
+            self.put().then_some(())?;
+            let stat = self.ctl.ok(&format!("stat --json {path}")).json();
+            for block in stat["spans"][0]["blocks"].as_array().unwrap() {
+                unused.remove(&block["failure_domain"].to_string());
+            }
+            unused.is_empty().then_some(())
         });
     }
 
