@@ -175,7 +175,7 @@ impl Prepared {
             try_join_all(taking).await?;
             // Nothing is awaited from here on, so only a kill interrupts it.
             self.data.place(&self.folder, &plan.aside, self.secret.as_ref(), plan.contents.is_closed)?;
-            let disks = Vec::from_iter(plan.disks.iter().map(|disk| disk.path.clone()));
+            let disks = plan.disks.iter().map(|disk| disk.path.clone()).collect::<Vec<_>>();
             let write = if plan.is_read_only {
                 eggs_embedded::write_read_only
             } else {
@@ -229,7 +229,7 @@ impl<'a> Tries<'a> {
         old_hosts.check_gone().await?;
 
         let folder = self.data.work_folder()?;
-        let given = BTreeSet::from_iter(self.given.iter().map(|one| one.id.0));
+        let given = self.given.iter().map(|one| one.id.0).collect::<BTreeSet<_>>();
         let lacks_some = contents.disks.iter().any(|disk| !given.contains(&disk.id.0));
         let census = lacks_some.then(|| Arc::new(Census { folder: Arc::clone(&folder), given }));
         let noted = census.clone();
@@ -294,8 +294,8 @@ fn other_secret(data: &Data, chosen: Option<&OldSecret>) -> Option<Note> {
 
 /// A cluster that gets no disk makes new ones in the data directory, so none may be there.
 fn disks_not_given(data: &Data, given: &[Given]) -> Result<Vec<Note>> {
-    let disks = Vec::from_iter(given.iter().filter_map(Given::as_disk));
-    let real = BTreeSet::from_iter(disks.iter().filter_map(|disk| disk.path.canonicalize().ok()));
+    let disks = given.iter().filter_map(Given::as_disk).collect::<Vec<_>>();
+    let real = disks.iter().filter_map(|disk| disk.path.canonicalize().ok()).collect::<BTreeSet<_>>();
     let mut others = data.own_disks();
     others.retain(|own| own.canonicalize().is_ok_and(|own| !real.contains(&own)));
     match others.first() {

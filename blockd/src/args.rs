@@ -202,7 +202,7 @@ impl DisksArgs {
     /// # Errors
     /// As [`open_buckets`].
     pub fn buckets(&self) -> Result<Vec<eggs_cloud::Bucket>, String> {
-        open_buckets(&Vec::from_iter(self.disk.iter().filter_map(DiskSpec::address)), &self.cloud)
+        open_buckets(&self.disk.iter().filter_map(DiskSpec::address).collect::<Vec<_>>(), &self.cloud)
     }
 }
 

@@ -165,7 +165,7 @@ impl Service {
             let work = work.clone();
             async move {
                 if let Some(bucket) = self.bucket(service) {
-                    let requests = Vec::from_iter(items.into_iter().map(|item| in_bucket(bucket, item)));
+                    let requests = items.into_iter().map(|item| in_bucket(bucket, item)).collect::<Vec<_>>();
                     let answers: Vec<_> =
                         stream::iter(requests).buffered(for_memory(BUCKET_BATCH_MAX)).collect().await;
                     return (numbers, answers.into_iter().map(Some).collect());
@@ -337,9 +337,9 @@ fn in_disk_order<I, T>(
     block_of: fn(&I) -> u64,
     mut work: impl FnMut(&I) -> Result<T, StoreError>,
 ) -> Answers<T> {
-    let mut order = Vec::from_iter(0..items.len());
+    let mut order = (0..items.len()).collect::<Vec<_>>();
     order.sort_by_cached_key(|&at| store.position(BlockId(block_of(&items[at]))));
-    let mut answers = Answers::from_iter(items.iter().map(|_| None));
+    let mut answers = items.iter().map(|_| None).collect::<Answers<_>>();
     for at in order {
         answers[at] = Some(work(&items[at]));
     }

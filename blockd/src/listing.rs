@@ -51,7 +51,7 @@ fn page(store: &Store, mut request: pb::ListObjectsRequest) -> pb::ListObjectsRe
         .flat_map(|range| store.blocks_in(range.start.max(first)..range.end, PAGE_BLOCKS));
     let objects =
         blocks.map(|(block, size)| pb::ListedObject { name: format!("{:016x}", block.0), size: size.into() });
-    let objects = Vec::from_iter(objects.take(PAGE_BLOCKS));
+    let objects = objects.take(PAGE_BLOCKS).collect::<Vec<_>>();
     let next_page = objects.get(PAGE_BLOCKS - 1).map(|last| last.name.clone()).unwrap_or_default();
     pb::ListObjectsReply { objects, next_page, ..Default::default() }
 }

@@ -130,7 +130,7 @@ impl Service {
     fn answered(&self, told: &BTreeSet<u64>, refusal: Option<&pb::Error>) -> bool {
         let why = refusal.map(|error| &error.message[..]);
         let meant = |id: &&u64| refusal.is_none_or(|error| error.block_services.contains(id));
-        let meant = BTreeSet::from_iter(told.iter().filter(meant));
+        let meant = told.iter().filter(meant).collect::<BTreeSet<_>>();
         let is_meant = |id: Option<BlockServiceId>| id.is_some_and(|id| meant.contains(&id.0));
         for disk in self.disks().iter().filter(|disk| is_meant(disk.id())) {
             why.map_or_else(|| disk.accept(), |why| disk.refuse(why));
@@ -146,7 +146,7 @@ impl Service {
         block_services.iter().for_each(telemetry::disk);
         let disks = self.disks().iter().filter(|disk| disk.is_refused()).map(|disk| disk.id());
         let buckets = self.buckets().iter().filter(|bucket| bucket.is_refused()).map(|bucket| bucket.id());
-        let refused = BTreeSet::from_iter(disks.chain(buckets).flatten().map(|id| id.0));
+        let refused = disks.chain(buckets).flatten().map(|id| id.0).collect::<BTreeSet<_>>();
         // If there is no other disk, the refused ones are reported all the time.
         if block_services.iter().any(|report| !refused.contains(&report.id)) {
             block_services.retain(|report| !refused.contains(&report.id));
@@ -176,7 +176,7 @@ impl Service {
         let tenants = reports
             .iter()
             .map(|(disk, report)| Tenant { storage: disk.storage(), is_open: report.device.is_some() });
-        let shares = shares(&Vec::from_iter(tenants));
+        let shares = shares(&tenants.collect::<Vec<_>>());
         let told = reports.into_iter().zip(shares).filter_map(|((disk, report), share)| {
             let (id, key) = report.known?;
             let blocks_max = disk.config().options.block_limit() as u64;

@@ -62,13 +62,15 @@ impl Client {
         let mut waiting = VecDeque::from(found.clone());
         while !waiting.is_empty() && found.len() < DIRECTORIES_MAX {
             let asked = waiting.drain(..waiting.len().min(PAGES_AT_ONCE));
-            let pages = try_join_all(Vec::from_iter(
-                asked.map(|parent| upkeep.directories_in(parent, InodeId::NULL)),
-            ))
+            let pages = try_join_all(
+                asked.map(|parent| upkeep.directories_in(parent, InodeId::NULL)).collect::<Vec<_>>(),
+            )
             .await?;
-            let below = Vec::from_iter(
-                pages.into_iter().flat_map(|(entries, _)| entries).map(|entry| entry.directory),
-            );
+            let below = pages
+                .into_iter()
+                .flat_map(|(entries, _)| entries)
+                .map(|entry| entry.directory)
+                .collect::<Vec<_>>();
             waiting.extend(&below);
             found.extend(below);
         }
@@ -78,14 +80,16 @@ impl Client {
 
     /// The links of the directories `above`, and all links in a `tree`.
     async fn link_notes(&self, above: &[InodeId], tree: &[InodeId]) -> Result<Vec<String>> {
-        let directories = Vec::from_iter(above.iter().chain(tree).map(|directory| directory.0));
+        let directories = above.iter().chain(tree).map(|directory| directory.0).collect::<Vec<_>>();
         if directories.is_empty() || !self.is_closed() || !self.shared.map().has_level_needs {
             return Ok(Vec::new());
         }
         let settings = self.shared.ask_registry(pb::FindSettings { directories }).await?.directories;
-        let mut linked = BTreeSet::from_iter(
-            settings.iter().filter(|found| found.has_share_link).map(|found| InodeId(found.directory)),
-        );
+        let mut linked = settings
+            .iter()
+            .filter(|found| found.has_share_link)
+            .map(|found| InodeId(found.directory))
+            .collect::<BTreeSet<_>>();
         let mut links =
             if linked.is_empty() { Vec::new() } else { self.share_links().await.unwrap_or_default() };
         links.retain(|link| linked.contains(&link.directory));

@@ -59,7 +59,7 @@ impl Walked {
 
     /// Forgets the later half of `due`, which a whole walk finds again in time.
     fn make_room(&mut self) {
-        let mut times = Vec::from_iter(self.due.values().copied());
+        let mut times = self.due.values().copied().collect::<Vec<_>>();
         let middle = times.len() / 2;
         let median = *times.select_nth_unstable(middle).1;
         self.due.retain(|_, due| *due < median);

@@ -189,6 +189,6 @@ mod tests {
         };
         let mut failed_at = BTreeMap::from([1, 2].map(|id| (BlockServiceId(id), Instant::now())));
         forget_failures(&mut failed_at, &map);
-        assert_eq!(Vec::from_iter(failed_at.into_keys()), [BlockServiceId(1)]);
+        assert_eq!(failed_at.into_keys().collect::<Vec<_>>(), [BlockServiceId(1)]);
     }
 }

@@ -191,7 +191,7 @@ async fn due(context: &Context, share: Share) -> (Vec<pb::ListDueReply>, bool) {
     }
     replies.retain(|reply| !reply.directories.is_empty() || !reply.attribute_shards.is_empty());
     // A directory whose look has come and that is not due here was purged, or belongs to another janitor.
-    let listed = BTreeSet::from_iter(replies.iter().flat_map(|reply| reply.directories.iter().copied()));
+    let listed = replies.iter().flat_map(|reply| reply.directories.iter().copied()).collect::<BTreeSet<_>>();
     context.pinned.lock().forget(|directory, next| {
         next.0 <= op.until && (!share.owns(directory.shard()) || is_listed && !listed.contains(&directory.0))
     });

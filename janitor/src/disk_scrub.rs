@@ -39,7 +39,7 @@ pub(crate) async fn run(context: &Context) {
         // This map has the keys of the disks, and the progress of the last turn.
         let map = context.registry.map(true).await.unwrap_or_default();
         let turns =
-            stream::iter(Vec::from_iter(due(&map).map(|(disk, scrub)| take_turn(context, disk, scrub))));
+            stream::iter(due(&map).map(|(disk, scrub)| take_turn(context, disk, scrub)).collect::<Vec<_>>());
         let is_overtaken = |now: &pb::ClusterMapReply| !has_urgent(&map) && has_urgent(now);
         let advanced: Vec<bool> = tokio::select! {
             advanced = turns.buffer_unordered(DISKS_IN_FLIGHT).collect() => advanced,
@@ -115,7 +115,7 @@ async fn check_files(
     disk: BlockServiceId,
     files: &[pb::ServiceFile],
 ) -> Result<(), String> {
-    let files = Vec::from_iter(files.iter().filter(|file| !file.expired).map(|file| InodeId(file.file)));
+    let files = files.iter().filter(|file| !file.expired).map(|file| InodeId(file.file)).collect::<Vec<_>>();
     let spans = join_all(files.iter().map(|&file| written_spans(context, file))).await;
     let mut batch = Vec::new();
     let mut bytes = 0;
@@ -179,12 +179,12 @@ async fn repair(context: &Context, bad: BTreeMap<SpanKey, Vec<pb::BadBlock>>) ->
     let repairs = bad.into_iter().map(|(key, blocks)| async move {
         note_bad(&blocks);
         let places = blocks.iter().map(|block| (BlockServiceId(block.block_service), BlockId(block.block)));
-        let fixed = Box::pin(span::fix(context, key, &BTreeSet::from_iter(places), claims)).await;
+        let fixed = Box::pin(span::fix(context, key, &places.collect::<BTreeSet<_>>(), claims)).await;
         if fixed.is_ok_and(|fixed| !fixed.lost) { Vec::new() } else { blocks }
     });
     let in_flight = context.settings.repairs_in_flight.max(1) as usize;
     let blocks: Vec<pb::BadBlock> =
-        stream::iter(Vec::from_iter(repairs)).buffer_unordered(in_flight).concat().await;
+        stream::iter(repairs.collect::<Vec<_>>()).buffer_unordered(in_flight).concat().await;
     if !blocks.is_empty() {
         let report = Op::ReportBlocks(pb::ReportBlocks { blocks });
         context.registry.call(report).await.map_err(|error| error.to_string())?;

@@ -105,9 +105,9 @@ impl Known {
             round.again_at(self.next_at);
             return Ok(());
         }
-        let with_policy = BTreeSet::from_iter(self.shards.values().flat_map(|(_, tops)| tops).copied());
+        let with_policy = self.shards.values().flat_map(|(_, tops)| tops).copied().collect::<BTreeSet<_>>();
         // A tree that has lost its own policy stays a tree while it inherits one, because the walk of the tree above has left it out.
-        let tops = BTreeSet::from_iter(with_policy.iter().chain(self.trees.keys()).copied());
+        let tops = with_policy.iter().chain(self.trees.keys()).copied().collect::<BTreeSet<_>>();
         if tops.is_empty() {
             return Ok(());
         }
@@ -133,7 +133,7 @@ impl Known {
             indexes.filter(|(shard, index)| self.shards.get(shard).is_none_or(|(known, _)| known != index));
         let ask =
             |(shard, index)| async move { (shard, index, aging::tops_of(context, shard, is_top).await) };
-        let questions = Vec::from_iter(logged.map(ask));
+        let questions = logged.map(ask).collect::<Vec<_>>();
         let has_logged = !questions.is_empty();
         let mut answers = stream::iter(questions).buffer_unordered(SHARDS_AT_ONCE);
         while let Some((shard, index, tops)) = answers.next().await {

@@ -394,8 +394,8 @@ mod tests {
         let block = |block_service| pb::GarbageBlock { block_service, ..pb::GarbageBlock::default() };
         let disks: Disks = disks.into_iter().collect();
         let sorted = Sorted::of([0, 1, 2, 2, 3, 4, 5].map(block).to_vec(), &disks);
-        let asked = Vec::from_iter(sorted.ask.iter().map(|block| block.block_service));
-        let gone = Vec::from_iter(sorted.gone.iter().map(|block| block.block_service));
+        let asked = sorted.ask.iter().map(|block| block.block_service).collect::<Vec<_>>();
+        let gone = sorted.gone.iter().map(|block| block.block_service).collect::<Vec<_>>();
         assert_eq!((asked, gone, sorted.read_only), (vec![1], vec![0, 4, 5], 2));
     }
 }

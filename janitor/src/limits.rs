@@ -80,10 +80,13 @@ impl Watch {
             true => Trees::new(&context.client).quotas_with_inodes(&ClusterPath::root()).await?,
             false => Vec::new(),
         };
-        let exceeded = BTreeMap::from_iter(quotas.iter().filter_map(|(_, directory, usage)| {
-            let limit = usage.limits.history_bytes.filter(|&limit| usage.past_bytes > limit)?;
-            Some((*directory, (usage.past_bytes, limit)))
-        }));
+        let exceeded = quotas
+            .iter()
+            .filter_map(|(_, directory, usage)| {
+                let limit = usage.limits.history_bytes.filter(|&limit| usage.past_bytes > limit)?;
+                Some((*directory, (usage.past_bytes, limit)))
+            })
+            .collect::<BTreeMap<_, _>>();
         self.histories.retain(|directory, _| exceeded.contains_key(directory));
         // To remove history may take long.
         self.report(context, &quotas);

@@ -74,7 +74,7 @@ async fn round(context: &Context) -> Result<RoundReport, ClientError> {
     let began = Instant::now();
     let existing = context.upkeep.pins().await?.pins;
     let existing =
-        BTreeMap::from_iter(existing.iter().map(|pin| ((pin.listed_at(), pin.name.as_str()), pin)));
+        existing.iter().map(|pin| ((pin.listed_at(), pin.name.as_str()), pin)).collect::<BTreeMap<_, _>>();
     let mut found = RoundReport::default();
     for shard in ShardId::all() {
         let mut after = InodeId::NULL;

@@ -228,7 +228,7 @@ impl Round<'_> {
                 tiers.local_ns = None;
             }
             let moves =
-                Vec::from_iter(spans.into_iter().map(|span| self.span(next, span, age, tiers, policies)));
+                spans.into_iter().map(|span| self.span(next, span, age, tiers, policies)).collect::<Vec<_>>();
             let waits: Vec<Option<Duration>> =
                 stream::iter(moves).buffer_unordered(SPANS_IN_FLIGHT).collect().await;
             match waits.into_iter().flatten().min() {

@@ -64,9 +64,10 @@ async fn round(context: &Context, share: Share) -> Outcome {
     let margin_ns = u64::try_from(2 * CLOCK_OFFSET_MAX.as_nanos()).unwrap_or(u64::MAX);
     let current_to = Time(context.now().0.saturating_sub(margin_ns));
     let round = Round { context, share, climbs: Semaphore::new(CLIMBS_IN_FLIGHT), outcome: Mutex::default() };
-    let shards = Vec::from_iter(ShardId::all().filter(|&shard| share.owns(shard)));
+    let shards = ShardId::all().filter(|&shard| share.owns(shard)).collect::<Vec<_>>();
     if let Some(rest) = round.list(context.upkeep.unpropagated_of(&shards), PATIENCE).await {
-        let listings = Vec::from_iter(rest.split().into_iter().map(|pages| round.list(pages, Duration::MAX)));
+        let listings =
+            rest.split().into_iter().map(|pages| round.list(pages, Duration::MAX)).collect::<Vec<_>>();
         stream::iter(listings).buffer_unordered(SHARDS_IN_FLIGHT).count().await;
     }
     let outcome = *round.outcome.lock();

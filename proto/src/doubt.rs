@@ -118,7 +118,7 @@ pub fn all(map: &pb::ClusterMapReply) -> Vec<Doubt> {
         (seen.gap_seconds != 0).then_some(Doubt::Gap(seen.gap_seconds)),
         seen.is_unknown.then_some(Doubt::Unknown),
     ];
-    let mut doubts = Vec::from_iter(doubts.into_iter().flatten());
+    let mut doubts = doubts.into_iter().flatten().collect::<Vec<_>>();
     if doubts.is_empty() && map.collection_paused {
         doubts.push(Doubt::Paused);
     }

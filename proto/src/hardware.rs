@@ -132,21 +132,23 @@ impl Hardware {
         let mut domains = BTreeMap::new();
         let staying =
             disks.iter().filter(|info| !flags::is_bucket(info.flags) && flags::is_intended(info.flags));
-        let mut disks = Vec::from_iter(staying.map(|info| {
-            let next = domains.len();
-            Disk {
-                id: info.id,
-                storage_class: info.storage_class,
-                domain: *domains.entry(&info.failure_domain).or_insert(next),
-                drive: info.drive(),
-                is_alive: flags::writable(info.flags) && !info.read_only,
-                is_written_off: flags::is_written_off(info.flags),
-                is_slow: info.is_slow,
-                capacity_bytes: info.capacity_bytes,
-                used_bytes: info.used_bytes,
-                available_bytes: info.available_bytes,
-            }
-        }));
+        let mut disks = staying
+            .map(|info| {
+                let next = domains.len();
+                Disk {
+                    id: info.id,
+                    storage_class: info.storage_class,
+                    domain: *domains.entry(&info.failure_domain).or_insert(next),
+                    drive: info.drive(),
+                    is_alive: flags::writable(info.flags) && !info.read_only,
+                    is_written_off: flags::is_written_off(info.flags),
+                    is_slow: info.is_slow,
+                    capacity_bytes: info.capacity_bytes,
+                    used_bytes: info.used_bytes,
+                    available_bytes: info.available_bytes,
+                }
+            })
+            .collect::<Vec<_>>();
         disks.sort_unstable_by_key(|disk| (disk.domain, disk.drive, disk.id));
         let losses = losses.map(|losses| losses.min(LOSSES_MAX));
         Hardware { disks, losses, targets: Vec::new(), mixes_classes: false }.with_targets(Vec::new())

@@ -56,7 +56,7 @@ impl Pass {
 
     pub fn sign(&self, key: &Key) -> String {
         let Pass { name, role, number, epoch, grants, .. } = self;
-        let grants = Vec::from_iter(grants.iter().filter_map(write_grant)).join(",");
+        let grants = grants.iter().filter_map(write_grant).collect::<Vec<_>>().join(",");
         let colon = if grants.is_empty() { "" } else { ":" };
         let signed = format!("{name}{}:{}:{number}:{epoch}{colon}{grants}", self.tail(), role_name(*role));
         let mac = HEXLOWER.encode(&seal(key, &signed));
@@ -68,7 +68,7 @@ impl Pass {
         if self.id == 0 {
             return String::new();
         }
-        let ways = Vec::from_iter(self.ways.iter().map(|directory| format!("{directory:x}"))).join(",");
+        let ways = self.ways.iter().map(|directory| format!("{directory:x}")).collect::<Vec<_>>().join(",");
         let owner = self.owner.map(|Owner { uid, gid }| format!("{uid}.{gid}")).unwrap_or_default();
         format!("~{}~{ways}~{owner}~{}", self.id, u8::from(self.is_lowered))
     }
@@ -101,7 +101,7 @@ impl Pass {
         let grants = parts.next().into_iter().flat_map(|grants| grants.split(','));
         let grants = grants.map(read_grant).collect::<Option<_>>()?;
         let pass = Pass { name, role, number, epoch, grants, ..Pass::default() };
-        pass.with_tail(&Vec::from_iter(head)).filter(|_| parts.next().is_none())
+        pass.with_tail(&head.collect::<Vec<_>>()).filter(|_| parts.next().is_none())
     }
 
     /// The sender of the requests that show it.

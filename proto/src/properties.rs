@@ -200,7 +200,7 @@ fn belongs_to_name(xattr: &[u8]) -> bool {
 /// so an attribute to which a user gives another value is the user's own from then on.
 pub fn noted(metadata: &[(Bytes, Bytes)]) -> Option<(Bytes, Bytes)> {
     let notes = metadata.iter().filter(|(name, _)| name.starts_with(USER.as_bytes()));
-    let fingerprints = BTreeSet::from_iter(notes.map(fingerprint));
+    let fingerprints = notes.map(fingerprint).collect::<BTreeSet<_>>();
     (!fingerprints.is_empty()).then(|| (NOTED.into(), String::from_iter(fingerprints).into()))
 }
 
@@ -220,7 +220,7 @@ pub fn take_notes(xattrs: &mut Xattrs) -> Xattrs {
         |wanted: &str| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
     let is_older_object = value_of(RECORD).is_some_and(|record| !record.ends_with(END_OF_NEWER_RECORD));
     let noted = value_of(NOTED).unwrap_or_default();
-    let fingerprints = BTreeSet::from_iter(noted.chunks(FINGERPRINT_DIGITS));
+    let fingerprints = noted.chunks(FINGERPRINT_DIGITS).collect::<BTreeSet<_>>();
     let is_note = |xattr: &(Bytes, Bytes)| match xattr.0.strip_prefix(USER.as_bytes()) {
         _ if Property::of_xattr(&xattr.0) == Property::Note => true,
         Some(name) if is_older_object && USUAL_NOTES.iter().any(|usual| usual.as_bytes() == name) => true,

@@ -404,7 +404,7 @@ mod tests {
         let expire = |days| Kept { expire_ns: Some(days * DAY), ..Kept::default() };
         let counting = |own: &Retention, day| {
             let counting = own.before.iter().filter(|former| former.until > day * DAY);
-            Vec::from_iter(counting.filter_map(|former| former.kept))
+            counting.filter_map(|former| former.kept).collect::<Vec<_>>()
         };
         let mut own = set(set(None, keep(DAY), 1), expire(30), 1).unwrap();
         for _ in 0..2 {

@@ -39,13 +39,13 @@ fn hash(bytes: impl Iterator<Item = u8>) -> u64 {
 impl pb::DiskDomains {
     pub fn of(disks: &[pb::BlockServiceInfo]) -> pb::DiskDomains {
         let domains = disks.iter().map(|disk| (disk.id, domain_id(&disk.failure_domain)));
-        let drives = BTreeMap::from_iter(disks.iter().map(|disk| (disk.id, disk.drive())));
-        pb::DiskDomains::from_iter(domains).with_drives(|disk| drives[&disk])
+        let drives = disks.iter().map(|disk| (disk.id, disk.drive())).collect::<BTreeMap<_, _>>();
+        domains.collect::<pb::DiskDomains>().with_drives(|disk| drives[&disk])
     }
 
     #[must_use]
     pub fn with_drives(self, drive_of: impl Fn(u64) -> u64) -> pb::DiskDomains {
-        let drives = Vec::from_iter(self.disks.iter().map(|&disk| drive_of(disk)));
+        let drives = self.disks.iter().map(|&disk| drive_of(disk)).collect::<Vec<_>>();
         pb::DiskDomains { drives: if drives == self.disks { Vec::new() } else { drives }, ..self }
     }
 

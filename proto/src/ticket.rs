@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn a_caller_gets_the_tickets_that_it_needs() {
         let subjects = |role, in_area| {
-            Vec::from_iter(tickets(&user(1, role, in_area)).iter().map(|ticket| ticket.subject))
+            tickets(&user(1, role, in_area)).iter().map(|ticket| ticket.subject).collect::<Vec<_>>()
         };
         assert_eq!(subjects(Role::Stranger, pb::UserRole::Reader), [11, 12]);
         assert_eq!(subjects(Role::Stranger, pb::UserRole::Writer), [11, 12, 13]);
@@ -319,7 +319,7 @@ mod tests {
         };
         let issued = tickets(&writer(1, 1, &[3, 4]));
         // As a client of 0.3.0 shows them.
-        let shown = Vec::from_iter(issued.iter().map(|ticket| pb::Ticket { area: 0, ..*ticket }));
+        let shown = issued.iter().map(|ticket| pb::Ticket { area: 0, ..*ticket }).collect::<Vec<_>>();
         let reach = |caller: Caller| KEY.office(&caller).reach(Role::Writer, &shown).unwrap();
         let kept = reach(writer(1, 2, &[4]));
         assert_eq!((kept.identities, kept.identity_areas, kept.lenders), (vec![13], vec![4], vec![]));

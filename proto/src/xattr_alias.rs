@@ -131,7 +131,7 @@ mod tests {
             (name.clone(), shown_value(name, value, Some(Time(7_000_000_005))))
         };
         for (mtime, holds) in [(7_000_000_005, true), (7_000_000_000, true), (7_000_000_006, false)] {
-            let mut copied = Vec::from_iter(stored.iter().map(show));
+            let mut copied = stored.iter().map(show).collect::<Vec<_>>();
             settle(&mut copied, Some(Time(mtime)));
             assert_eq!(copied, if holds { &stored[..] } else { &[] }, "{mtime}");
         }

@@ -58,10 +58,13 @@ impl Registry {
         if op.notes_quotas {
             self.note_quotas().await?;
         }
-        let places =
-            Vec::from_iter(op.directories.iter().map(|&id| self.quotas_above(InodeId(id), Time(op.since))));
+        let places = op
+            .directories
+            .iter()
+            .map(|&id| self.quotas_above(InodeId(id), Time(op.since)))
+            .collect::<Vec<_>>();
         let above = stream::iter(places).buffered(READS_AT_ONCE).try_collect().await?;
-        let measures = Vec::from_iter(op.measures.iter().map(|measure| self.measure(measure)));
+        let measures = op.measures.iter().map(|measure| self.measure(measure)).collect::<Vec<_>>();
         let measured = stream::iter(measures).buffered(READS_AT_ONCE).try_collect().await?;
         let needs_keeper = !op.wanted.is_empty() || op.ended_lease != 0;
         let credits = if needs_keeper { self.grant(&op).await? } else { pb::Credits::default() };

@@ -83,7 +83,7 @@ impl Directories {
             }
             found.extend(wanted.iter().filter_map(|id| Some((*id, remembered.areas.get(id)?.clone()))));
         }
-        let unknown = Vec::from_iter(wanted.into_iter().filter(|id| !found.contains_key(id)));
+        let unknown = wanted.into_iter().filter(|id| !found.contains_key(id)).collect::<Vec<_>>();
         let ask = |id: u64| async move { (id, self.areas(InodeId(id)).await) };
         let mut answers = stream::iter(unknown).map(ask).buffer_unordered(STATS_AT_ONCE);
         let deadline = tokio::time::Instant::now() + LIST_TIMEOUT;

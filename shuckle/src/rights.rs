@@ -82,7 +82,7 @@ impl Registry {
         };
         let climbs = stream::iter(areas).map(climb).buffer_unordered(CLIMBS_AT_ONCE);
         let found: Vec<_> = climbs.take_until(tokio::time::sleep(patience)).collect().await;
-        let grown = Vec::from_iter(found.into_iter().flatten());
+        let grown = found.into_iter().flatten().collect::<Vec<_>>();
         if grown.is_empty() {
             return false;
         }
@@ -154,7 +154,7 @@ impl Registry {
             Answer::Grants(all) => all,
             refusal => return Ok(refusal),
         };
-        let wanted = BTreeSet::from_iter(all.areas.iter().map(|area| area.directory));
+        let wanted = all.areas.iter().map(|area| area.directory).collect::<BTreeSet<_>>();
         let listed = self.areas_of_directories(wanted).await?;
         Ok(Answer::Grants(managed_grants(all, caller, &listed)))
     }

@@ -65,7 +65,7 @@ async fn refuse_limited(request: Request, next: Next) -> Response {
 
 async fn peers(State(registry): State<Registry>) -> Response {
     let peer = |pb::PeerCache { host, address, capacity_bytes, used_bytes }| json!({ "id": address, "host": host, "capacity_bytes": capacity_bytes, "used_bytes": used_bytes });
-    let peers = Vec::from_iter(registry.caches().await.into_iter().map(peer));
+    let peers = registry.caches().await.into_iter().map(peer).collect::<Vec<_>>();
     (NO_STORE, Json(json!({ "peers": peers }))).into_response()
 }
 

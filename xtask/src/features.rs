@@ -22,7 +22,7 @@ pub fn check() -> Result<()> {
     let everything = features(EVERYTHING)?;
     let mut wrong = 0;
     let quick = quick::packages()?;
-    let quick = Vec::from_iter(quick.iter().map(String::as_str));
+    let quick = quick.iter().map(String::as_str).collect::<Vec<_>>();
     let builds = [
         PROGRAMS.to_vec(),
         QUICK.to_vec(),

@@ -41,7 +41,7 @@ impl Fuzz {
     pub fn run(&self) -> Result<()> {
         let program = build()?;
         let listed = output(Command::new(&program).env_remove("EGGS_FUZZ_TARGET"))?;
-        let mut targets = Vec::from_iter(listed.lines());
+        let mut targets = listed.lines().collect::<Vec<_>>();
         if let Some(target) = &self.target {
             ensure!(targets.contains(&target.as_str()), "the targets are {}", targets.join(", "));
             targets = vec![target.as_str()];

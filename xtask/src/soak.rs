@@ -51,7 +51,7 @@ impl Soak {
             Suite::prepare_only(self.profile, &[needs::OF_SUITE, needs::OF_SOAK], plan::targets(&long))?;
         let on_kernel = self.kernel_tests.clone().unwrap_or_else(|| kernel::filter(&suite, &long));
         let jobs = plan::jobs(&suite, &long, &on_kernel)?;
-        let chosen = Vec::from_iter(jobs.iter().filter(|job| self.includes(job.stage)));
+        let chosen = jobs.iter().filter(|job| self.includes(job.stage)).collect::<Vec<_>>();
 
         let mut failed_jobs = 0;
         for &job in &chosen {
@@ -67,7 +67,7 @@ impl Soak {
         }
 
         journal.reload()?;
-        let checks = Vec::from_iter(jobs.iter().flat_map(Job::checks));
+        let checks = jobs.iter().flat_map(Job::checks).collect::<Vec<_>>();
         eprint!("\n{}", journal.summary(&checks));
         suite.report_missing()?;
         let mut required = chosen.into_iter().flat_map(Job::checks);

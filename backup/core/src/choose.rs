@@ -55,7 +55,7 @@ pub fn abandoned(map: &pb::ClusterMapReply, chosen: &BTreeSet<BlockServiceId>) -
 /// begun afresh. The cluster's last one goes only if that has not helped, since it would be lost with that device anyway.
 pub fn in_the_way(map: &pb::ClusterMapReply, since_purge: Duration) -> Vec<BlockServiceId> {
     let full = map.stores.iter().filter(|store| store.alive && store.full && store.device != 0);
-    let full = BTreeSet::from_iter(full.map(|store| store.device));
+    let full = full.map(|store| store.device).collect::<BTreeSet<_>>();
     let with_backups =
         map.block_services.iter().filter(|disk| disk.backup_bytes > 0 && flags::readable(disk.flags));
     let (mut beside, elsewhere): (Vec<_>, Vec<_>) =
@@ -114,7 +114,7 @@ mod tests {
                 block_services: (1..).zip(devices).map(disk).collect(),
                 ..Default::default()
             };
-            Vec::from_iter(in_the_way(&map, Duration::from_secs(seconds)).iter().map(|id| id.0))
+            in_the_way(&map, Duration::from_secs(seconds)).iter().map(|id| id.0).collect::<Vec<_>>()
         };
         assert_eq!(going(&[7, 7, 7], 100), [1, 2]);
         assert_eq!(going(&[7, 8, 8], 5), [1]);

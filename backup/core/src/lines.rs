@@ -86,8 +86,11 @@ async fn has_entries_of(
     place: BlockServiceId,
     manifest: &pb::BackupManifest,
 ) -> Result<bool, BackupError> {
-    let mut left =
-        BTreeMap::from_iter(manifest.groups.iter().map(|stored| (GroupId(stored.group as u16), stored)));
+    let mut left = manifest
+        .groups
+        .iter()
+        .map(|stored| (GroupId(stored.group as u16), stored))
+        .collect::<BTreeMap<_, _>>();
     while let Some(&first) = left.keys().next() {
         let op =
             pb::ReadLog { groups: cursors(left.values().copied()), reader: place.0, ..Default::default() };

@@ -124,7 +124,8 @@ impl Data {
     pub fn own_disks(&self) -> Vec<PathBuf> {
         let folders = self.hosts().into_iter().filter_map(|host| host.join(DISKS).read_dir().ok());
         let folders = folders.flatten().flatten().map(|entry| entry.path());
-        let mut disks = Vec::from_iter(folders.filter(|folder| eggs_blockd::offline::peek(folder).is_some()));
+        let mut disks =
+            folders.filter(|folder| eggs_blockd::offline::peek(folder).is_some()).collect::<Vec<_>>();
         disks.sort();
         disks
     }

@@ -37,7 +37,7 @@ impl Line {
     }
 
     pub(crate) fn summary(lines: &[Line]) -> String {
-        let lines = Vec::from_iter(lines.iter().map(Line::to_string));
+        let lines = lines.iter().map(Line::to_string).collect::<Vec<_>>();
         format!(
             "several lines of backups compete, and each may have changes that the others lack: {}",
             lines.join("; ")

@@ -101,7 +101,7 @@ pub(crate) fn optional_headers(request: &HttpRequest) -> Vec<http::HeaderName> {
 /// Moves the headers that describe an object into a [`Described`].
 pub(crate) fn set_aside(response: &mut HttpResponse) {
     let mut described = Described::default();
-    for header in Vec::from_iter(response.headers().keys().cloned()) {
+    for header in response.headers().keys().cloned().collect::<Vec<_>>() {
         let name = header.as_str();
         let mut take = || response.headers_mut().remove(&header).as_ref().map(text).unwrap_or_default();
         if let Some(name) = METADATA_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) {

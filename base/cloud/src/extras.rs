@@ -33,7 +33,7 @@ impl Bucket {
                 let answer = tokio::time::timeout(ASKED_FOR, self.ask(None, query, &[])).await.ok()?.ok()?;
                 String::from_utf8_lossy(&answer).contains(mark).then_some(name)
             });
-            let mut found = Vec::from_iter(join_all(asked).await.into_iter().flatten());
+            let mut found = join_all(asked).await.into_iter().flatten().collect::<Vec<_>>();
             if found.contains(&VERSIONING) {
                 match tokio::time::timeout(ASKED_FOR, self.has_old_version(&self.address.key(""))).await {
                     Ok(Ok(false)) => {}

@@ -53,7 +53,7 @@ fn with_real_key(url_path: &str) -> Option<String> {
         false => format!("%{byte:02X}"),
     });
     let separator = if key.is_empty() && !bucket.is_empty() { "" } else { "/" };
-    Some(format!("{bucket}{separator}{}", String::from_iter(encoded)))
+    Some(format!("{bucket}{separator}{}", encoded.collect::<String>()))
 }
 
 /// Returns true if the request has changed, and must be signed again.

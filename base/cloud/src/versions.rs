@@ -215,7 +215,7 @@ fn parameter(name: &str, value: &str) -> String {
         true => char::from(byte).to_string(),
         false => format!("%{byte:02X}"),
     });
-    format!("&{name}={}", String::from_iter(encoded))
+    format!("&{name}={}", encoded.collect::<String>())
 }
 
 #[cfg(test)]

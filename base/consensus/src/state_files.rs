@@ -93,7 +93,7 @@ mod tests {
     fn names(directory: &Path) -> Vec<String> {
         let paths = named(directory, |_| true).unwrap().into_iter();
         let mut names =
-            Vec::from_iter(paths.map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()));
+            paths.map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect::<Vec<_>>();
         names.sort();
         names
     }

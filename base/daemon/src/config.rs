@@ -246,7 +246,7 @@ fn from_file(
             .ok_or_else(|| invalid(format!("'{key}' is not a setting (--help lists them)")))?;
         let values = file_values(arg, value).map_err(|what| invalid(format!("'{key}': {what}")))?;
         let values =
-            Vec::from_iter(values.into_iter().map(|value| with_home(arg, value, environment("HOME"))));
+            values.into_iter().map(|value| with_home(arg, value, environment("HOME"))).collect::<Vec<_>>();
         check(arg, &values, &format!("configuration file {file}: '{key}'"))?;
         if layers.insert(arg.get_id().to_string(), values).is_some() {
             return Err(invalid(format!("'{key}' is set twice")));

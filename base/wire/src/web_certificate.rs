@@ -72,7 +72,7 @@ impl BrowserCertificate {
         let current = self.current()?;
         let hash =
             digest::digest(&digest::SHA256, current.end_entity_cert().map_err(|error| error.to_string())?);
-        Ok(Vec::from_iter(hash.as_ref().iter().map(|byte| format!("{byte:02X}"))).join(":"))
+        Ok(hash.as_ref().iter().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().join(":"))
     }
 
     fn current(&self) -> Result<Arc<CertifiedKey>, String> {

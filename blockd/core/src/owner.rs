@@ -33,7 +33,7 @@ pub fn birthmarks(map: &pb::ClusterMapReply) -> BTreeSet<u64> {
 /// Compares the object `owner`, if there is one, with the birthmarks and reigns of this cluster.
 pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -> Ownership {
     let mark = |line: &str| u64::from_str_radix(line.strip_prefix("registry ")?, 16).ok();
-    let listed = Vec::from_iter(owner.unwrap_or_default().lines().filter_map(mark));
+    let listed = owner.unwrap_or_default().lines().filter_map(mark).collect::<Vec<_>>();
     if owner.is_some() && !listed.iter().any(|mark| ours.contains(mark)) {
         return Ownership::Foreign;
     }
@@ -46,7 +46,7 @@ pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>, reigns: &[pb::Reign]) -
         return Ownership::Ours;
     }
     let marks = ours.iter().chain(listed.iter().filter(|mark| !ours.contains(mark)));
-    let mut lines = Vec::from_iter(marks.take(MARKS_MAX).map(|mark| format!("registry {mark:016x}\n")));
+    let mut lines = marks.take(MARKS_MAX).map(|mark| format!("registry {mark:016x}\n")).collect::<Vec<_>>();
     lines.extend(reigns.last().map(|reign| format!("reign {}\n", reigns::text(*reign))));
     Ownership::Claim(format!("{HEADER}\n{}", lines.concat()))
 }
@@ -86,8 +86,10 @@ mod tests {
     #[test]
     fn an_older_image_does_not_own_the_bucket() {
         let with = |owner: Option<&str>, reigns: &[(u64, u64)]| {
-            let reigns =
-                Vec::from_iter(reigns.iter().map(|&(began_at, noted_at)| pb::Reign { began_at, noted_at }));
+            let reigns = reigns
+                .iter()
+                .map(|&(began_at, noted_at)| pb::Reign { began_at, noted_at })
+                .collect::<Vec<_>>();
             super::decide(owner, &BTreeSet::from([1]), &reigns)
         };
         let Ownership::Claim(text) = with(None, &[(1, 5), (10, 20)]) else { panic!("not claimed") };

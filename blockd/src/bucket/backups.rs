@@ -108,7 +108,7 @@ impl Bucket {
 
     pub async fn delete_backups(&self, names: Vec<Name>) -> Answer<()> {
         self.identity()?;
-        let deletions = Vec::from_iter(names.into_iter().map(|name| self.delete(path(name))));
+        let deletions = names.into_iter().map(|name| self.delete(path(name))).collect::<Vec<_>>();
         stream::iter(deletions).buffer_unordered(BUCKET_BATCH_MAX).try_collect().await
     }
 }

@@ -53,7 +53,7 @@ impl BucketKey {
         let bytes = HEXLOWER_PERMISSIVE.decode(text.trim_ascii()).ok();
         let bytes = bytes.and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
         let bytes = bytes.ok_or("must have 64 hexadecimal digits")?;
-        let digits = Vec::from_iter(bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]));
+        let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]).collect::<Vec<_>>();
         if variety(&digits, 0xf) < DIGITS_MIN || variety(&bytes, 0xff) < BYTES_MIN {
             return Err("is not random, and could be guessed");
         }
@@ -70,7 +70,7 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
 /// How many different values there are, or different steps between them if those are fewer.
 fn variety(values: &[u8], mask: u8) -> usize {
     let steps = values.windows(2).map(|pair| pair[1].wrapping_sub(pair[0]) & mask);
-    BTreeSet::from_iter(values).len().min(BTreeSet::from_iter(steps).len())
+    BTreeSet::from_iter(values).len().min(steps.collect::<BTreeSet<_>>().len())
 }
 
 #[cfg(test)]

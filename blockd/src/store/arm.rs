@@ -76,7 +76,8 @@ impl Store {
     /// Makes the next reads of these blocks show what the disk has, and not what was in memory.
     pub fn reload(&self, blocks: impl Iterator<Item = eggs_proto::BlockId>) {
         let stored = blocks.filter_map(|block| self.read(block).ok());
-        let places = Vec::from_iter(stored.inspect(StoredBlock::forget_cached).map(|block| block.place()));
+        let places =
+            stored.inspect(StoredBlock::forget_cached).map(|block| block.place()).collect::<Vec<_>>();
         self.load_neighbours(places.into_iter());
     }
 
@@ -135,7 +136,7 @@ mod tests {
     fn neighbours_are_read_together() {
         let place = |(segment, kib): (u32, u32)| Location { segment, offset: kib << 10, size: 100, crc: 0 };
         let starts = |places| {
-            Vec::from_iter(runs(places).into_iter().map(|(segment, run)| (segment, run.start >> 10)))
+            runs(places).into_iter().map(|(segment, run)| (segment, run.start >> 10)).collect::<Vec<_>>()
         };
         assert_eq!(
             starts([(1, 400), (2, 0), (1, 0), (1, 1000)].map(place).to_vec()),

@@ -93,7 +93,7 @@ async fn files_never_change_and_count_as_used_space() {
 async fn a_long_list_comes_in_pages() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
-    let names = Vec::from_iter((0..=BACKUP_NAMES_MAX as u64).map(name));
+    let names = (0..=BACKUP_NAMES_MAX as u64).map(name).collect::<Vec<_>>();
     fs::create_dir(folder.path().join("backup")).unwrap();
     for name in &names {
         fs::File::create(folder.path().join("backup").join(name)).unwrap();

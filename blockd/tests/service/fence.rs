@@ -130,7 +130,7 @@ async fn a_restored_cluster_takes_over_the_disks_that_it_lists() {
     fs::rename(late, &aside).unwrap();
     let _daemon = Running(command(folder.path(), &address, &["first", "late", "unlisted"]).spawn().unwrap());
     let heard = shuckle.hears(|_| true).await;
-    let reported = Vec::from_iter(heard.block_services.iter().map(|disk| (disk.id, disk.key.to_vec())));
+    let reported = heard.block_services.iter().map(|disk| (disk.id, disk.key.to_vec())).collect::<Vec<_>>();
     assert_eq!(reported, [(identity(first).service.0, identity(first).key.to_vec())]);
     fs::rename(&aside, late).unwrap();
     shuckle

@@ -123,13 +123,16 @@ impl Cells {
             return false;
         }
         let starts = self.range.clone().step_by(PAGE_BYTES as usize);
-        let crcs = Vec::from_iter(starts.zip(sums.as_chunks::<4>().0).map(|(at, sum)| {
-            let length = PAGE_BYTES.min(self.range.end - at);
-            match pages.bytes.contains(&at) {
-                true => Crc::of(&bytes[(at - pages.bytes.start) as usize..][..length as usize]),
-                false => Crc::new(u32::from_le_bytes(*sum), length.into()),
-            }
-        }));
+        let crcs = starts
+            .zip(sums.as_chunks::<4>().0)
+            .map(|(at, sum)| {
+                let length = PAGE_BYTES.min(self.range.end - at);
+                match pages.bytes.contains(&at) {
+                    true => Crc::of(&bytes[(at - pages.bytes.start) as usize..][..length as usize]),
+                    false => Crc::new(u32::from_le_bytes(*sum), length.into()),
+                }
+            })
+            .collect::<Vec<_>>();
         let padded = |pages: &[Crc]| {
             let cell = join(pages.iter().copied());
             cell.then(Crc::of_zeros(u64::from(self.cell_size) - cell.length)).value

@@ -124,7 +124,7 @@ impl Edges {
 
     /// What has not cancelled out. `None`: there is too much of it, and it can only be found share by share.
     pub fn differences(mut self) -> Option<Vec<Difference>> {
-        let (mut found, mut waiting) = (Vec::new(), Vec::from_iter(0..self.cells.len()));
+        let (mut found, mut waiting) = (Vec::new(), (0..self.cells.len()).collect::<Vec<_>>());
         while let Some(place) = waiting.pop() {
             let Some(difference) = self.cells[place].only() else { continue };
             let Difference { parent, child, surplus } = difference;

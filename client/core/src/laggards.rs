@@ -135,7 +135,7 @@ mod tests {
         let verdicts = calls
             .iter()
             .map(|&(host, began, ended)| laggards.record(&host.into(), call(100 * began, 100 * ended)));
-        Vec::from_iter(verdicts).pop().unwrap()
+        verdicts.collect::<Vec<_>>().pop().unwrap()
     }
 
     /// Writes files one after the other. The calls to two hosts take 5 ms for `others_bytes`, and those to a third take `took_ms` in turn.

@@ -32,7 +32,7 @@ impl Transfer {
         if self.took < COMPARED_AFTER || others.is_empty() {
             return false;
         }
-        let mut rates = Vec::from_iter(others.iter().map(Transfer::rate));
+        let mut rates = others.iter().map(Transfer::rate).collect::<Vec<_>>();
         rates.sort_unstable_by(f64::total_cmp);
         let usual = rates[(rates.len() - 1) / 2];
         self.length.saturating_sub(self.done) as f64 * usual

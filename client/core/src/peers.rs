@@ -173,7 +173,7 @@ mod tests {
             capacity_bytes: gib << 30,
             ..Default::default()
         };
-        let caches = Vec::from_iter([1, 1, 2].into_iter().enumerate().map(cache));
+        let caches = [1, 1, 2].into_iter().enumerate().map(cache).collect::<Vec<_>>();
         let before = homes(&caches);
         let largest = before.iter().filter(|home| *home == "h2:1").count();
         assert!((1850..2150).contains(&largest), "{largest} of 4000");

@@ -171,7 +171,7 @@ fn lent_bytes<'a>(pieces: impl IntoIterator<Item = &'a Piece>) -> Vec<(u64, Inod
     for (lender, piece) in pieces.into_iter().filter_map(|piece| Some((piece.lender()?, piece))) {
         *lent.entry(lender).or_default() += piece.sum.length;
     }
-    let mut lent = Vec::from_iter(lent.into_iter().map(|(lender, bytes)| (bytes, lender)));
+    let mut lent = lent.into_iter().map(|(lender, bytes)| (bytes, lender)).collect::<Vec<_>>();
     lent.sort_unstable();
     lent
 }

@@ -408,7 +408,7 @@ impl Places {
             }
             seen.insert(inode, until);
             let place = self.known.get(&inode).and_then(Option::as_ref).filter(|_| inode != InodeId::ROOT);
-            let parents = Vec::from_iter(place.into_iter().flat_map(|place| above(place, until)));
+            let parents = place.into_iter().flat_map(|place| above(place, until)).collect::<Vec<_>>();
             if parents.is_empty() {
                 entered_at = entered_at.max(until);
             }

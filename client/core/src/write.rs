@@ -207,7 +207,8 @@ impl WriteSpan {
     }
 
     fn shunned(&self) -> Vec<u64> {
-        let all = BTreeSet::from_iter(self.avoided.iter().chain(&self.failed).chain(&self.silent).copied());
+        let all =
+            self.avoided.iter().chain(&self.failed).chain(&self.silent).copied().collect::<BTreeSet<_>>();
         all.into_iter().collect()
     }
 

@@ -23,7 +23,7 @@ pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
         }
         Event::Damaged { path } => (path, "it has lost data, so it is copied again".to_owned()),
         Event::NotKept { path, lacks } => {
-            (path, format!("not kept: {}", Vec::from_iter(kinds(lacks).map(|(kind, _)| kind)).join(", ")))
+            (path, format!("not kept: {}", kinds(lacks).map(|(kind, _)| kind).collect::<Vec<_>>().join(", ")))
         }
         Event::Resumed { path, bytes } => (path, format!("resumed at {}", size(bytes))),
         Event::CheckingPartial { path, bytes } => {
@@ -47,8 +47,9 @@ pub fn print_remarks(out: &Out, copied: &Copied) {
         let files = files(copied.overwritten_same);
         out.remark(format_args!("overwritten: {files} with the same size and time"));
     }
-    let lacking =
-        Vec::from_iter(kinds(copied.not_kept).map(|(kind, number)| format!("{kind} of {}", files(number))));
+    let lacking = kinds(copied.not_kept)
+        .map(|(kind, number)| format!("{kind} of {}", files(number)))
+        .collect::<Vec<_>>();
     if !lacking.is_empty() {
         out.remark(format_args!("not kept: {}", lacking.join(", ")));
     }

@@ -88,8 +88,12 @@ fn mount(line: Line) -> Outcome<Option<Vec<OsString>>> {
     if line.letters.contains('f') {
         return Ok(None);
     }
-    let words =
-        Vec::from_iter(line.options.iter().filter_map(|list| list.to_str()).flat_map(|list| list.split(',')));
+    let words = line
+        .options
+        .iter()
+        .filter_map(|list| list.to_str())
+        .flat_map(|list| list.split(','))
+        .collect::<Vec<_>>();
     if words.contains(&"remount") {
         words.iter().try_for_each(|word| option(word.as_bytes()).map(drop))?;
         let place = Path::new(&line.operands[1]);

@@ -71,6 +71,6 @@ impl OwnPart {
             });
             with_path(&own.grant.path, fields)
         };
-        Value::from_iter(self.directories.iter().map(row))
+        self.directories.iter().map(row).collect::<Value>()
     }
 }

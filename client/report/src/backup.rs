@@ -96,7 +96,7 @@ fn progress(map: &pb::ClusterMapReply, asked_at: Time) -> Progress {
         return Progress::Failing("no disk can take a backup".to_owned());
     }
     let lacks = |place: &&Place| place.cut < asked_at || place.is_bucket && place.complete_at < asked_at;
-    let left = Vec::from_iter(backups.places.iter().filter(lacks));
+    let left = backups.places.iter().filter(lacks).collect::<Vec<_>>();
     if let Some(place) = left.iter().find(|place| !place.problem.is_empty()) {
         return Progress::Failing(format!("{}: {}", place.name(), place.problem));
     }

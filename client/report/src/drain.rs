@@ -46,7 +46,7 @@ pub async fn drain_disks(client: &Client, host: &str, undo: bool) -> eggs_client
     let map = client.cluster_map().await?;
     let disks = leaving_disks(&map, host);
     let kept =
-        Vec::from_iter(disks.iter().filter(|disk| disk.flags & flags::NO_READ == 0).map(|disk| disk.id));
+        disks.iter().filter(|disk| disk.flags & flags::NO_READ == 0).map(|disk| disk.id).collect::<Vec<_>>();
     let (set, clear) = if undo { (0, flags::DECOMMISSIONED) } else { (flags::DECOMMISSIONED, 0) };
     if !kept.is_empty() {
         client.set_flags(&kept, set, clear).await?;
@@ -58,7 +58,7 @@ pub async fn drain_disks(client: &Client, host: &str, undo: bool) -> eggs_client
 fn leaving_disks<'a>(map: &'a pb::ClusterMapReply, host: &str) -> Vec<&'a pb::BlockServiceInfo> {
     let machines = |here: bool| {
         let stores = map.stores.iter().filter(|store| (store.host == host) == here);
-        BTreeSet::from_iter(stores.map(|store| address::host(&store.address)))
+        stores.map(|store| address::host(&store.address)).collect::<BTreeSet<_>>()
     };
     let own = machines(true);
     let others = machines(false);

@@ -21,7 +21,7 @@ pub enum Error {
     SpreadUnknown,
     #[error("{0}: it has no replicas yet: too few hosts have registered")]
     NoGroup(GroupId),
-    #[error("{host}: no such host; there are {}", Vec::from_iter(known.iter().cloned()).join(", "))]
+    #[error("{host}: no such host; there are {}", known.iter().cloned().collect::<Vec<_>>().join(", "))]
     NoHost { host: String, known: BTreeSet<String> },
     #[error("{host}: no {} store is on that host: it cannot hold {group}", kind_name(kind_of(*group).unwrap_or_default()))]
     NoStore { host: String, group: GroupId },

@@ -150,6 +150,6 @@ fn has_shared_domain(map: &ClusterMapReply, pool: Pool) -> bool {
         pool.has(info.storage_class) && flags::writable(info.flags) && !info.read_only
     };
     let writable = || map.block_services.iter().filter(takes_blocks);
-    let domains = BTreeSet::from_iter(writable().map(|info| &info.failure_domain));
-    domains.len() < BTreeSet::from_iter(writable().map(BlockServiceInfo::drive)).len()
+    let domains = writable().map(|info| &info.failure_domain).collect::<BTreeSet<_>>();
+    domains.len() < writable().map(BlockServiceInfo::drive).collect::<BTreeSet<_>>().len()
 }

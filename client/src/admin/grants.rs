@@ -88,7 +88,7 @@ impl Client {
             }),
         };
         let former = grants.iter().filter(|grant| !stored.is_empty() && grant.path == stored);
-        let former = Vec::from_iter(former.map(|grant| grant.directory));
+        let former = former.map(|grant| grant.directory).collect::<Vec<_>>();
         let directory = match (now, &former[..]) {
             (Ok(now), _) if grants.iter().any(|grant| grant.directory == now) => now,
             (now, []) => now?,
@@ -214,7 +214,7 @@ fn rank(role: UserRole) -> u8 {
 }
 
 pub(super) fn from_wire(pb::Grants { grants, areas, .. }: pb::Grants) -> Vec<Grant> {
-    let areas = BTreeMap::from_iter(areas.into_iter().map(|area| (area.number, area)));
+    let areas = areas.into_iter().map(|area| (area.number, area)).collect::<BTreeMap<_, _>>();
     let grant = |pb::UserGrant { user, grant }| {
         let (area, role) = (areas.get(&grant?.area)?, UserRole::from_wire(grant?.role()));
         let is_ready = area.state() == pb::AreaState::Marked && area.checked >= area.markings;
@@ -225,14 +225,14 @@ pub(super) fn from_wire(pb::Grants { grants, areas, .. }: pb::Grants) -> Vec<Gra
         let directory = InodeId(area.directory);
         Some(Grant { user, directory, path: area.path.to_vec(), role, is_ready, unchecked_files })
     };
-    let mut grants = Vec::from_iter(grants.into_iter().filter_map(grant));
+    let mut grants = grants.into_iter().filter_map(grant).collect::<Vec<_>>();
     grants.sort_by(|one, other| (&one.user, &one.path).cmp(&(&other.user, &other.path)));
     grants
 }
 
 /// A path as the registry keeps it.
 pub(super) fn stored_path(path: &[u8]) -> Vec<u8> {
-    let names = Vec::from_iter(path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()));
+    let names = path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()).collect::<Vec<_>>();
     let path = [&b"/"[..], &names.join(&b'/')].concat();
     if path.len() <= GRANT_PATH_BYTES_MAX { path } else { Vec::new() }
 }

@@ -83,11 +83,11 @@ impl Map {
         let disks = |is: fn(u32) -> bool| {
             reply.block_services.iter().filter(move |info| is(info.flags) && !flags::is_bucket(info.flags))
         };
-        let hosts_with = |is| BTreeSet::from_iter(disks(is).map(|info| &info.address)).len();
+        let hosts_with = |is| disks(is).map(|info| &info.address).collect::<BTreeSet<_>>().len();
         let hard_disks = disks(flags::readable).filter(|info| info.storage_class == u32::from(CLASS_HDD));
         let writable = Writable {
             hosts: hosts_with(flags::writable),
-            drives: BTreeSet::from_iter(disks(flags::writable).map(pb::BlockServiceInfo::drive)).len(),
+            drives: disks(flags::writable).map(pb::BlockServiceInfo::drive).collect::<BTreeSet<_>>().len(),
             has_ample_room: has_ample_room(disks(flags::writable)),
         };
         Map {

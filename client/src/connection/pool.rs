@@ -116,7 +116,7 @@ mod tests {
                 pool.0.lock().close_if_calm();
                 used
             };
-            let used = Vec::from_iter(std::iter::repeat_with(period).take(16));
+            let used = std::iter::repeat_with(period).take(16).collect::<Vec<_>>();
             assert_eq!(used[4..].iter().filter(|&&name| name == "first").count(), on_first, "at {load}");
         }
     }

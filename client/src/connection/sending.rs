@@ -190,7 +190,7 @@ impl Race<'_> {
     /// The disks of a host that is far behind. That ends the race.
     fn loser(&mut self) -> Option<Vec<u64>> {
         let transfers =
-            Vec::from_iter(self.runners.iter().map(|(&block, runner)| self.transfer(block, runner)));
+            self.runners.iter().map(|(&block, runner)| self.transfer(block, runner)).collect::<Vec<_>>();
         let behind = self.runners.values().zip(&transfers).filter(|(_, own)| own.is_far_behind(&transfers));
         let (runner, own) = behind.min_by_key(|(_, own)| own.host_bytes)?;
         let now = self.shared.elapsed();

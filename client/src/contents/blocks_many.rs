@@ -126,7 +126,7 @@ impl Shared {
         let (patience, asked) = (patience.unwrap_or(self.options.block_timeout), blocks.len());
         let all_busy =
             |busy| vec![pb::ProvenBlock { result: Some(proven_block::Result::Error(busy)) }; asked];
-        let disks = Vec::from_iter(blocks.iter().map(|block| BlockServiceId(block.block_service)));
+        let disks = blocks.iter().map(|block| BlockServiceId(block.block_service)).collect::<Vec<_>>();
         let bytes = blocks.iter().map(|block| block.data.len() as u32).sum();
         let began = self.elapsed();
         let request = pb::WriteBlocksRequest { header: Some(self.header()), blocks };

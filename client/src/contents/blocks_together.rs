@@ -88,7 +88,7 @@ impl Shared {
                 (block, written)
             }
         });
-        join_all(Vec::from_iter(ends)).await
+        join_all(ends.collect::<Vec<_>>()).await
     }
 
     /// Tries once to write all blocks of a span, and gives up at the first failure. Returns the proofs in order.
@@ -108,7 +108,7 @@ impl Shared {
             let answers = self.unless_silent(blocks[0].service, self.write_together(&blocks, span)).await?;
             Ok::<_, String>((blocks, answers))
         });
-        let calls = try_join_all(Vec::from_iter(calls));
+        let calls = try_join_all(calls.collect::<Vec<_>>());
         for (blocks, answers) in timeout(patience, calls).await.map_err(|_| silent(patience))?? {
             for (block, answer) in blocks.iter().zip(answers) {
                 proofs[block.index] = match answer.result {

@@ -49,7 +49,7 @@ impl KnownDamage {
             disk.flags & flags::LOST != 0 || disk.flags & WRITTEN_OFF == WRITTEN_OFF
         };
         let disks = &map.block_services;
-        let bad_blocks = BTreeSet::from_iter(listed.iter().map(|bad| (bad.block_service, bad.block)));
+        let bad_blocks = listed.iter().map(|bad| (bad.block_service, bad.block)).collect::<BTreeSet<_>>();
         let has_unlisted = |disk: &&pb::BlockServiceInfo| {
             disk.reported_blocks > bad_blocks.range((disk.id, 0)..=(disk.id, u64::MAX)).count() as u64
         };

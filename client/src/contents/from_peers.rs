@@ -221,7 +221,7 @@ impl FileReader {
             let patience = shared.caches.settings.get().copied().unwrap_or_default().timeout;
             let action = if warm { pb::PieceAction::Warm } else { pb::PieceAction::Look };
             let at_peer = |cache: &pb::PeerCache| AtPeer { peer: cache.clone().into(), bytes: 0, cached: 0 };
-            let mut found = Vec::from_iter(group.listed.caches.iter().map(at_peer));
+            let mut found = group.listed.caches.iter().map(at_peer).collect::<Vec<_>>();
             for (file, span) in self.resolver().spans(0..self.size()).await? {
                 let looks = peers::parts(&span, 0..span.size).into_iter().filter_map(|(piece, range)| {
                     let cells =
@@ -235,7 +235,7 @@ impl FileReader {
                         (home, range.len() as u64, matches!(answer, Ok(Some(_))))
                     })
                 });
-                let mut looks = stream::iter(Vec::from_iter(looks)).buffer_unordered(LOOKS_IN_FLIGHT);
+                let mut looks = stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(LOOKS_IN_FLIGHT);
                 while let Some((home, bytes, is_there)) = looks.next().await {
                     found[home].bytes += bytes;
                     found[home].cached += if is_there { bytes } else { 0 };

@@ -99,7 +99,7 @@ impl Directory {
                 let admit =
                     batched.iter().map(|(_, file)| self.admit(&file.name, file.contents.len() as u64));
                 let admitted: Vec<_> =
-                    stream::iter(Vec::from_iter(admit)).buffered(CLAIMS_AT_ONCE).collect().await;
+                    stream::iter(admit.collect::<Vec<_>>()).buffered(CLAIMS_AT_ONCE).collect().await;
                 for (&(n, _), admitted) in batched.iter().zip(admitted) {
                     match admitted {
                         Ok(claim) => drop(claims.insert(n, claim)),

@@ -86,7 +86,7 @@ impl Client {
         }
         let asks = shards.into_iter().map(|(shard, places)| async move {
             let inodes: Vec<u64> = places.iter().map(|&n| files[n].0).collect();
-            Vec::from_iter(places.into_iter().zip(self.open_of_shard(shard, inodes).await))
+            places.into_iter().zip(self.open_of_shard(shard, inodes).await).collect::<Vec<_>>()
         });
         in_order(stream::iter(asks.collect::<Vec<_>>()).buffer_unordered(SHARDS_IN_FLIGHT).concat().await)
     }

@@ -79,7 +79,7 @@ impl Shared {
         }
         let deadline = Deadline::new(PATIENCE);
         let writes = writes.into_iter().map(|(shard, ops)| self.shard_write_once(shard, ops, deadline));
-        if let Some(error) = join_all(Vec::from_iter(writes)).await.into_iter().find_map(Result::err) {
+        if let Some(error) = join_all(writes.collect::<Vec<_>>()).await.into_iter().find_map(Result::err) {
             tracing::debug!(%error, "reserved places not given back; they will expire");
         }
     }

@@ -70,7 +70,7 @@ impl SpanWriter {
     ) -> Result<Written> {
         let mut slow_host = SlowHost::Avoided;
         let mut outcome = self.write_all(&mut machine, &encoded, unsent, slow_host).await;
-        let mut avoid = Vec::from_iter(machine.avoid().map(|service| service.0));
+        let mut avoid = machine.avoid().map(|service| service.0).collect::<Vec<_>>();
         let mut returns = 0;
         for _ in 0..TRIES_MAX {
             if slow_host == SlowHost::Avoided && machine.returns_to(&self.shared.suspect_disks()) {

@@ -159,7 +159,8 @@ impl Client {
     async fn name_borrowers(&self, file: InodeId, verified: &mut Verified) {
         let request = pb::ListLoans { lender: file.0, after_borrower: 0, limit: BORROWERS_NAMED_MAX };
         let loans = self.shared.ask_about(file, request).await.unwrap_or_default();
-        let mut names = Vec::from_iter(loans.borrowers.iter().map(|&borrower| InodeId(borrower).to_string()));
+        let mut names =
+            loans.borrowers.iter().map(|&borrower| InodeId(borrower).to_string()).collect::<Vec<_>>();
         names.extend(loans.more.then(|| "and more".to_owned()));
         if !names.is_empty() {
             verified.lose("lost", format!("other files borrow from it: inode {}", names.join(", ")));

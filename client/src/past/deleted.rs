@@ -204,9 +204,10 @@ impl Client {
             let admit = deaths
                 .iter()
                 .map(|death| self.admit_undelete(&quotas, death.target, (directory, &death.name)));
-            let claims: Vec<_> = stream::iter(Vec::from_iter(admit)).buffered(CLAIMS_AT_ONCE).collect().await;
+            let claims: Vec<_> =
+                stream::iter(admit.collect::<Vec<_>>()).buffered(CLAIMS_AT_ONCE).collect().await;
             let admitted = deaths.iter().zip(&claims).filter(|(_, claim)| claim.is_ok());
-            let admitted = Vec::from_iter(admitted.map(|(death, _)| death.clone()));
+            let admitted = admitted.map(|(death, _)| death.clone()).collect::<Vec<_>>();
             let mut undeleted =
                 self.batch(directory, &admitted, |death| death.undelete(&death.name)).await.into_iter();
             let mut next = |_| undeleted.next().unwrap_or_else(|| Err(ClientError::other_reply("write")));

@@ -68,7 +68,8 @@ impl Directory {
         Box::pin(async move {
             let mut results = Vec::with_capacity(names.len());
             for batch in names.chunks(BATCH_OPS_MAX / OPS_PER_KEY_MAX) {
-                let ops = Vec::from_iter(batch.iter().map(|name| deletion(self.inode, name, name, owner)));
+                let ops =
+                    batch.iter().map(|name| deletion(self.inode, name, name, owner)).collect::<Vec<_>>();
                 let mut answers = match self.client.shared.shard_write(self.inode.shard(), ops.concat()).await
                 {
                     Ok(answers) => answers.into_iter(),
@@ -325,7 +326,7 @@ impl Client {
         let at = done_at(result, &what)?;
         let unlinked = op.unlinked().into_iter();
         let revived = op.newest.iter().filter(|_| !op.revive_as.is_empty());
-        let mut marks = Vec::from_iter(unlinked.map(|entry| mark(entry.target, false, at.0)));
+        let mut marks = unlinked.map(|entry| mark(entry.target, false, at.0)).collect::<Vec<_>>();
         marks.extend(revived.map(|entry| mark(entry.target, true, at.0)));
         self.shared.mark_links(directory.shard(), marks).await;
         Ok(())

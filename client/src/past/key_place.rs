@@ -237,10 +237,10 @@ impl KeyPlace {
                 false => directories_named(&self.client, parent, name, since).await?,
             };
             let former = |entry| Some(Former { parent, stay: above.below(&entry)?, entry });
-            Result::Ok(Vec::from_iter(entries.into_iter().filter_map(former)))
+            Result::Ok(entries.into_iter().filter_map(former).collect::<Vec<_>>())
         };
-        let searches = Vec::from_iter(self.stays.iter().copied().map(search));
-        let mut former = Vec::from_iter(try_join_all(searches).await?.into_iter().flatten());
+        let searches = self.stays.iter().copied().map(search).collect::<Vec<_>>();
+        let mut former = try_join_all(searches).await?.into_iter().flatten().collect::<Vec<_>>();
         former.sort_by_key(|former| std::cmp::Reverse(former.entry.life().within(former.stay.time).until));
         former.truncate(REMOVED_MAX);
         Ok(former)

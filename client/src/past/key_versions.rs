@@ -69,7 +69,8 @@ impl<'a> Internal<'a> {
                 match reader.step_in_list() {
                     Step::Read(_) if reads >= READS_MAX && reader.bookmark() != after => break,
                     Step::Read(lists) => {
-                        let pages = Vec::from_iter(lists.into_iter().map(|list| self.0.page_of_key(list)));
+                        let pages =
+                            lists.into_iter().map(|list| self.0.page_of_key(list)).collect::<Vec<_>>();
                         reader.take(try_join_all(pages).await?);
                         reads += 1;
                     }
@@ -123,7 +124,7 @@ impl KeyPlace {
             .removed
             .iter()
             .map(|&removed| async move { if_found(self.client.stat_inode(removed).await) });
-        let directories = try_join_all(Vec::from_iter(stats)).await?;
+        let directories = try_join_all(stats.collect::<Vec<_>>()).await?;
         let lives = |directory: &Metadata| directory.parent.is_some_and(|parent| !parent.is_null());
         place.living = directories.into_iter().flatten().find(lives).map(|directory| directory.inode);
         place.removed.retain(|&removed| Some(removed) != place.living);
@@ -158,7 +159,7 @@ impl Client {
         let is_root = || ClientError::of(ShardError::IsDirectory, "/");
         let (mut above, name) = Path::parse(path)?.split().ok_or_else(is_root)?;
         let parent =
-            Vec::from_iter(above.names.iter().flat_map(|name| [b"/", &name[..]].concat()).chain(*b"/"));
+            above.names.iter().flat_map(|name| [b"/", &name[..]].concat()).chain(*b"/").collect::<Vec<_>>();
         if let Some(real) = if_found(self.real_path(parent).await)? {
             above = Path::parse(&real)?;
         }
@@ -225,7 +226,7 @@ impl KeyVersions {
         if let Some(file) = self.reader.take_sought() {
             self.skip_to(file).await?;
         } else {
-            let pages = Vec::from_iter(lists.iter().map(|list| self.client.page_of_key(list.clone())));
+            let pages = lists.iter().map(|list| self.client.page_of_key(list.clone())).collect::<Vec<_>>();
             self.reader.take(try_join_all(pages).await?);
         }
         Ok(step)

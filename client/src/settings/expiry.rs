@@ -45,7 +45,7 @@ impl Handover {
         let old = Internal(client).lineage(pair.old.directory, tops.0).await?;
         let new = Internal(client).lineage(pair.new.directory, tops.1).await?;
         let below = old.directories().iter().copied().zip(new.directories().iter().copied());
-        for (old, new) in Vec::from_iter(below.chain([tops])) {
+        for (old, new) in below.chain([tops]).collect::<Vec<_>>() {
             let mut set_xattrs = client.stat_inode(old).await?.xattrs;
             set_xattrs.retain(|(name, _)| name == LIFECYCLE || name == ABOVE_RULE);
             if !set_xattrs.is_empty() {

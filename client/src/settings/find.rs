@@ -184,8 +184,11 @@ impl Client {
             let directories = some.iter().map(|settings| settings.directory.0).collect();
             let found = self.shared.ask_registry(pb::FindSettings { directories }).await?;
             is_changing |= found.is_changing;
-            let found =
-                BTreeMap::from_iter(found.directories.into_iter().map(|found| (found.directory, found)));
+            let found = found
+                .directories
+                .into_iter()
+                .map(|found| (found.directory, found))
+                .collect::<BTreeMap<_, _>>();
             for settings in some {
                 settings.registered = found.get(&settings.directory.0).copied().unwrap_or_default();
             }

@@ -151,7 +151,7 @@ impl Handover {
 
     /// Records that the request has passed its checks, and which policies will be copied. `NotFound`: it was withdrawn.
     pub async fn report_running(&self) -> Result<()> {
-        let mut copied = Vec::from_iter(self.pairs.iter().map(Pair::missing_bits));
+        let mut copied = self.pairs.iter().map(Pair::missing_bits).collect::<Vec<_>>();
         copied.retain(|copied| copied.policies != 0);
         copied.truncate(DIRECTORIES_MAX);
         let report =
@@ -242,7 +242,7 @@ impl Client {
             inode: found.inode.0,
         };
         let path = old.0.names.iter().flat_map(|name| [b"/", &name[..]].concat());
-        let path = Bytes::from_iter(path.take(PATH_BYTES_MAX));
+        let path = path.take(PATH_BYTES_MAX).collect::<Bytes>();
         let rights = self.shared.rights().filter(|_| self.is_closed());
         let (role, mut grants) = rights.unwrap_or((pb::UserRole::Admin, Vec::new()));
         grants.push(pb::Grant { area: 0, role: role.into() });

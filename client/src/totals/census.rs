@@ -255,7 +255,7 @@ impl Census {
                 name: child.name,
                 inode: child.inode,
             };
-            let mut directories = Vec::from_iter(level.directories.into_iter().map(of));
+            let mut directories = level.directories.into_iter().map(of).collect::<Vec<_>>();
             directories.sort_by(|one, other| one.name.cmp(&other.name));
             let is_large = level.rest.entries().saturating_add(level.rest.past_files) >= INDEXED_ENTRIES_MIN;
             Ok(Some(Changes { is_changed: level.changed_at > since, directories, is_large }))
@@ -312,7 +312,7 @@ impl Census {
             // A directory that is moved meanwhile may be found twice.
             next.retain(|inode| !self.sums.lock().contains_key(inode) && seen.insert(*inode));
             let levels = next.drain(..).map(|inode| async move { (inode, self.level(inode).await) });
-            let mut levels = stream::iter(Vec::from_iter(levels)).buffer_unordered(REQUESTS_IN_FLIGHT);
+            let mut levels = stream::iter(levels.collect::<Vec<_>>()).buffer_unordered(REQUESTS_IN_FLIGHT);
             while let Some((inode, level)) = levels.next().await {
                 let (Level { mut rest, directories, .. }, mut unknown) =
                     (if_found(level)?.unwrap_or_default(), Vec::new());

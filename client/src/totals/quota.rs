@@ -210,7 +210,7 @@ impl<'a> Internal<'a> {
         Box::pin(async move {
             let client = self.0;
             let quotas =
-                Vec::from_iter(quotas_of(&from.policies).filter(|quota| to.quotas().contains(quota)));
+                quotas_of(&from.policies).filter(|quota| to.quotas().contains(quota)).collect::<Vec<_>>();
             for quota in totals::quotas(&from.policies)
                 .iter()
                 .filter(|quota| quotas.contains(&InodeId(quota.directory)))
@@ -243,7 +243,7 @@ impl Directory {
     #[doc(hidden)]
     pub fn headroom(&self) -> BoxFuture<'_, Headroom> {
         Box::pin(async move {
-            let quotas = Vec::from_iter(quotas_of(&self.policies));
+            let quotas = quotas_of(&self.policies).collect::<Vec<_>>();
             let since = self.client.shared.elapsed().saturating_sub(FRESH);
             for &directory in &quotas {
                 self.client.count_usage(directory, since).await;

@@ -115,7 +115,7 @@ async fn are_new(client: &Client, directories: Vec<InodeId>, began: Time) -> boo
         return false;
     }
     let stats =
-        Vec::from_iter(directories.into_iter().map(|directory| in_time(client.stat_inode(directory))));
+        directories.into_iter().map(|directory| in_time(client.stat_inode(directory))).collect::<Vec<_>>();
     let mut stats = stream::iter(stats).buffer_unordered(REQUESTS_IN_FLIGHT);
     while let Some(found) = stats.next().await {
         if !found.is_ok_and(|found| found.created_at > began) {

@@ -125,9 +125,11 @@ impl Claims {
                     .children
                     .iter()
                     .filter(|child| child.totals.is_some_and(|totals| totals.past_files > 0));
-                for link in Vec::from_iter(
-                    with_history.map(|child| InodeId(child.inode)).filter(|child| child.is_link()),
-                ) {
+                for link in with_history
+                    .map(|child| InodeId(child.inode))
+                    .filter(|child| child.is_link())
+                    .collect::<Vec<_>>()
+                {
                     let linked = self.upkeep.attributes_of(link).await?.and_then(|file| file.linked);
                     anchors.extend(linked.map(|linked| InodeId(linked.anchor)));
                 }

@@ -63,7 +63,7 @@ impl Upkeep {
         mut all: pb::ListPinsReply,
     ) -> BoxFuture<'a, Result<pb::PurgeCheck>> {
         Box::pin(async move {
-            let instants = BTreeSet::from_iter(all.pins.iter().map(|pin| pin.instant));
+            let instants = all.pins.iter().map(|pin| pin.instant).collect::<BTreeSet<_>>();
             all.pins.retain(pb::Pin::is_locked);
             let keepers = &Keepers::new(all);
             let visible = keepers.pins();

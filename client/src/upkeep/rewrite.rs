@@ -140,7 +140,7 @@ async fn longest_holes(reader: &FileReader, count: usize) -> Result<Vec<Range<u6
             longest.pop();
         }
     }
-    let mut holes = Vec::from_iter(longest.into_iter().map(|Reverse((size, start))| start..start + size));
+    let mut holes = longest.into_iter().map(|Reverse((size, start))| start..start + size).collect::<Vec<_>>();
     holes.sort_unstable_by_key(|hole| Reverse(hole.start));
     Ok(holes)
 }

@@ -142,7 +142,8 @@ impl Upkeep {
     /// Drops the copy of a span, if its disks can read all blocks but `missing`. Reports those that they cannot.
     pub async fn drop_copy(&self, file: InodeId, span: &Span, missing: usize) -> Result<()> {
         let Some(object) = span.copy_block() else { return Ok(()) };
-        let blocks = Vec::from_iter(span.sized_blocks().filter(|(block, _)| *block != object).map(expected));
+        let blocks =
+            span.sized_blocks().filter(|(block, _)| *block != object).map(expected).collect::<Vec<_>>();
         let mut unread = 0;
         for (index, verdict) in self.check_blocks(blocks.clone()).await.into_iter().enumerate() {
             unread += usize::from(!matches!(verdict, BlockVerdict::Right));

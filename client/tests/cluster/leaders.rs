@@ -517,7 +517,7 @@ async fn an_overloaded_leader_slows_a_write_beyond_its_timeout() {
     };
     tokio::join!(write(&client), later).0.unwrap();
     assert!(cluster.world.asked().iter().all(|address| *address == cluster.addresses[0]));
-    assert_eq!(Vec::from_iter(cluster.world.done.lock().unwrap().values().copied()), [1]);
+    assert_eq!(cluster.world.done.lock().unwrap().values().copied().collect::<Vec<_>>(), [1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -235,8 +235,8 @@ async fn versions_of_a_key_are_found_and_dropped_also_in_a_removed_directory() {
     }
     let place = bucket.key_place(&path).await.unwrap().place;
     // Each of these brings the next version back, or takes it away under the others.
-    let all = Vec::from_iter([marker].into_iter().chain(ids[..VERSIONS - 1].iter().copied()));
-    let drops = Vec::from_iter(all.iter().map(|&id| client.drop_version(&place, &name, id, None)));
+    let all = [marker].into_iter().chain(ids[..VERSIONS - 1].iter().copied()).collect::<Vec<_>>();
+    let drops = all.iter().map(|&id| client.drop_version(&place, &name, id, None)).collect::<Vec<_>>();
     for dropped in futures_util::future::join_all(drops).await {
         assert!(matches!(dropped, Ok(Dropped::Done(_))), "{dropped:?}");
     }

@@ -299,7 +299,7 @@ async fn more_changes_than_a_file_has_pieces() {
     let first = Version::new(&a, "f", &[Part::New(bytes(600_000, 1))]).await;
     let change = |n: usize| [Part::Of(&first, n * 8..n * 8 + 7), Part::New("x".into())];
     let parts =
-        Vec::from_iter((0..PIECES_MAX / 2).flat_map(change).chain([Part::Of(&first, 300_000..600_000)]));
+        (0..PIECES_MAX / 2).flat_map(change).chain([Part::Of(&first, 300_000..600_000)]).collect::<Vec<_>>();
     let before = world.client.metrics().block_bytes_read;
     let second = Version::new(&b, "f", &parts).await;
     assert!(world.client.metrics().block_bytes_read - before < 4 << 20, "cells are not read for each range");

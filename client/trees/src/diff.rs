@@ -144,7 +144,7 @@ impl Differ {
             };
             (held.reports_gone, held.reports_come) = (true, !is_gone);
             drop(held);
-            let mut left = Vec::from_iter(left.into_values().flatten());
+            let mut left = left.into_values().flatten().collect::<Vec<_>>();
             left.sort_by_cached_key(|found| found.path.to_bytes());
             for found in left {
                 self.report(

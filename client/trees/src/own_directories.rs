@@ -43,7 +43,7 @@ impl Trees {
             }
             let census = client.census_within(Census::PATIENCE).await.about("")?;
             let counts = grants.into_iter().map(|(grant, is_found)| count(client, &census, grant, is_found));
-            Ok(join_all(Vec::from_iter(counts)).await)
+            Ok(join_all(counts.collect::<Vec<_>>()).await)
         })
     }
 }

@@ -196,7 +196,7 @@ pub fn escape(bytes: &[u8]) -> String {
 
 /// As [`escape`], and a backslash is `\x5c`. So different bytes never have the same text.
 pub fn escape_exactly(bytes: &[u8]) -> String {
-    Vec::from_iter(bytes.split(|&byte| byte == b'\\').map(escape)).join(r"\x5c")
+    bytes.split(|&byte| byte == b'\\').map(escape).collect::<Vec<_>>().join(r"\x5c")
 }
 
 /// The bytes that [`escape`] has made a text of.

@@ -184,7 +184,7 @@ fn former(rule: &Rule, now: Time) -> Vec<FormerPolicy> {
         Some(FormerPolicy { name: word.name(), text: value_text(word, said.value), until: said.ends })
     };
     let words = [(Word::Keep, &rule.keep), (Word::Versions, &rule.versions)].into_iter().filter_map(of_word);
-    let noncurrent = Vec::from_iter(rule.noncurrent.times().copied());
+    let noncurrent = rule.noncurrent.times().copied().collect::<Vec<_>>();
     words.chain(former_lifetime(Lifetime::Noncurrent, &noncurrent, now)).collect()
 }
 
@@ -195,7 +195,7 @@ fn former_lifetime(word: Lifetime, said: &[Said], now: Time) -> Option<FormerPol
 
 /// When the last of the policies that were set before ends, so that only the present ones hold. `now` if none of them still holds.
 fn in_force_from(rule: &Rule, now: Time) -> Time {
-    let noncurrent = Vec::from_iter(rule.noncurrent.times().copied());
+    let noncurrent = rule.noncurrent.times().copied().collect::<Vec<_>>();
     let before = [&rule.keep, &rule.versions, &noncurrent].into_iter().flat_map(|said| still_hold(said, now));
     before.map(|said| said.ends).max().unwrap_or(now)
 }

@@ -128,9 +128,11 @@ impl Trees {
             if let Some(path) = path {
                 let found =
                     Candidates::by(&self.client, all.iter().map(candidate).collect(), path, None).await?;
-                let found = BTreeSet::from_iter(
-                    found.snapshots.iter().map(|(_, found)| (found.directory, &found.name)),
-                );
+                let found = found
+                    .snapshots
+                    .iter()
+                    .map(|(_, found)| (found.directory, &found.name))
+                    .collect::<BTreeSet<_>>();
                 all.retain(|listed| found.contains(&(listed.snapshot.directory, &listed.snapshot.name)));
             }
             let mut paths = DirectoryPaths::new(&self.client);
@@ -165,7 +167,7 @@ impl Trees {
 
     async fn directory_of_snapshot(&self, name: &str, of: &SnapshotOf) -> Result<InodeId> {
         let mut snapshots =
-            Vec::from_iter(self.client.listed_snapshots().await.about("")?.iter().map(candidate));
+            self.client.listed_snapshots().await.about("")?.iter().map(candidate).collect::<Vec<_>>();
         let candidates = match of {
             SnapshotOf::Path(path) => Candidates::by(&self.client, snapshots, path, Some(name)).await?,
             SnapshotOf::Inode(inode) => {

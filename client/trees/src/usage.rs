@@ -122,7 +122,7 @@ impl Trees {
         let grants = self.client.own_grants().await.about(path)?;
         let grants = DirectoryPaths::new(&self.client).of_grants(grants).await.about(path)?;
         let usable = grants.iter().filter(|(grant, is_found)| grant.is_ready && *is_found == Some(true));
-        let mut tops = Vec::from_iter(usable.filter_map(|(grant, _)| parse(&grant.path).ok()));
+        let mut tops = usable.filter_map(|(grant, _)| parse(&grant.path).ok()).collect::<Vec<_>>();
         if tops.iter().any(|top| real.is_within(top)) {
             tops = vec![real.clone()];
         }

@@ -120,7 +120,7 @@ fn local_names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Vec<Bytes> {
         Err(_) => &[],
     };
     let names = names.split(|&byte| byte == 0).filter(|name| !name.is_empty() && !is_of_location(name));
-    let mut names = Vec::from_iter(names.map(Bytes::copy_from_slice));
+    let mut names = names.map(Bytes::copy_from_slice).collect::<Vec<_>>();
     names.sort_unstable();
     names
 }

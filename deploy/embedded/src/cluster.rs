@@ -275,7 +275,7 @@ impl Cluster {
         }
         let Some(map) = self.map(NOTE_MAX).await else { return };
         let manifest = layout.manifest(layout.free(&map));
-        let places = Vec::from_iter(vacant.into_iter().filter(|n| manifest.free.contains(n)));
+        let places = vacant.into_iter().filter(|n| manifest.free.contains(n)).collect::<Vec<_>>();
         if let Err(error) = manifest.write(&layout.data) {
             tracing::warn!(%error, "cannot record which disks were removed");
         } else if !places.is_empty() {

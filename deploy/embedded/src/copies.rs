@@ -49,7 +49,7 @@ impl Kept {
 
     /// What most of these folders have.
     fn most_common(self, folders: &[PathBuf]) -> Option<Vec<u8>> {
-        let all = Vec::from_iter(folders.iter().filter_map(|folder| self.read(folder)));
+        let all = folders.iter().filter_map(|folder| self.read(folder)).collect::<Vec<_>>();
         all.iter().max_by_key(|one| all.iter().filter(|other| other == one).count()).cloned()
     }
 
@@ -87,7 +87,7 @@ pub(crate) fn refresh(layout: &Layout) {
     if layout.hosts == 1 {
         return;
     }
-    let files = Vec::from_iter(ALL.into_iter().filter_map(|file| Some((file, file.read(&layout.data)?))));
+    let files = ALL.into_iter().filter_map(|file| Some((file, file.read(&layout.data)?))).collect::<Vec<_>>();
     for host in (0..layout.hosts).map(|host| layout.folder(host)) {
         if let Err(error) = refresh_host(&host, &files) {
             tracing::warn!(%error, host = %host.display(), "cannot keep copies of the secret and of cluster.toml");
@@ -113,7 +113,7 @@ pub(crate) fn remove(data: &Path) -> io::Result<()> {
 
 /// The folders with copies of this directory's files, and not of another cluster's.
 fn folders(data: &Path) -> Vec<PathBuf> {
-    let all = Vec::from_iter(Layout::host_folders(data).map(|host| host.join(FOLDER)));
+    let all = Layout::host_folders(data).map(|host| host.join(FOLDER)).collect::<Vec<_>>();
     let Some(format) = FORMAT.read(data).or_else(|| FORMAT.most_common(&all)) else { return Vec::new() };
     all.into_iter().filter(|folder| FORMAT.read(folder).as_ref() == Some(&format)).collect()
 }

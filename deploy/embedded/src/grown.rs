@@ -116,9 +116,12 @@ pub(crate) fn remove(data: &Path) -> io::Result<()> {
 /// Hosts that are being drained come last.
 fn others(stores: &[pb::StoreInfo]) -> Vec<String> {
     let own = Layout::name(0);
-    let mut others = Vec::from_iter(stores.iter().filter(|store| {
-        store.kind() == pb::StoreKind::StoreShuckle && store.host != own && !store.address.is_empty()
-    }));
+    let mut others = stores
+        .iter()
+        .filter(|store| {
+            store.kind() == pb::StoreKind::StoreShuckle && store.host != own && !store.address.is_empty()
+        })
+        .collect::<Vec<_>>();
     others.sort_by_key(|store| (store.draining, store.id));
     others.iter().take(OTHERS_MAX).map(|store| store.address.clone()).collect()
 }

@@ -50,7 +50,7 @@ pub(crate) fn check_founding(data: &Path, disks: &[PathBuf]) -> Result<(), Start
     if data.join("shuckle/FORMAT").exists() {
         return Ok(());
     }
-    let sites = Vec::from_iter(survey(disks).into_iter().filter(|site| site.disk().is_some()));
+    let sites = survey(disks).into_iter().filter(|site| site.disk().is_some()).collect::<Vec<_>>();
     if sites.is_empty() {
         return Ok(());
     }
@@ -99,7 +99,7 @@ pub(crate) fn refuse_taken_over(
         let was_ours = disk.formatted_by == cluster || layout.is_restored;
         was_ours && disk.owner.cluster != cluster && disk.owner.restores > restores
     };
-    let taken = Vec::from_iter(sites.iter().filter(|site| site.disk().is_some_and(is_taken)));
+    let taken = sites.iter().filter(|site| site.disk().is_some_and(is_taken)).collect::<Vec<_>>();
     let Some(first) = taken.first() else { return Ok(()) };
     let next = match first.disk().and_then(|disk| locate::data_of_disk(&first.path, disk.owner.cluster)) {
         Some(other) => format!("Start the restored one: eggsctl up --data {}", word(&other)),
@@ -121,7 +121,7 @@ fn disks(data: &Path, given: &[PathBuf]) -> Vec<Site> {
     }
     for host in std::iter::once(data.to_owned()).chain(Layout::host_folders(data)) {
         let folders = host.join("disks").read_dir().into_iter().flatten().flatten();
-        paths.extend(BTreeSet::from_iter(folders.map(|folder| folder.path())));
+        paths.extend(folders.map(|folder| folder.path()).collect::<BTreeSet<_>>());
     }
     let mut seen = BTreeSet::new();
     survey(&paths).into_iter().filter(|site| site.id().is_some_and(|id| seen.insert(id))).collect()
@@ -155,9 +155,9 @@ fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
             "These disks have no backup of it, so add the cluster's other disks, or name its bucket instead, and restore it"
         }
     };
-    let paths = Vec::from_iter(sites.iter().map(|site| word(&site.path))).join(" ");
+    let paths = sites.iter().map(|site| word(&site.path)).collect::<Vec<_>>().join(" ");
     let aside = |store: &PathBuf| format!("mv {} {} && ", word(store), word(&store.with_extension("old")));
-    let (what, first) = (&lost.what, String::from_iter(lost.left.iter().map(aside)));
+    let (what, first) = (&lost.what, lost.left.iter().map(aside).collect::<String>());
     let why = format!(
         "the disks belong to a cluster whose metadata is not here: {what}. No new cluster was created. If the metadata is only \
          not mounted, or elsewhere, start with it.{of_others} {how}: {first}eggsctl restore {paths} --data {}",

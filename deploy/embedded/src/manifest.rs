@@ -147,7 +147,7 @@ impl Manifest {
 
     fn has_all_rows(&self) -> bool {
         let is_valid = |row: &&NamedRow| row.number < self.disks && row.id.parse::<BlockServiceId>().is_ok();
-        let numbers = BTreeSet::from_iter(self.rows.iter().filter(is_valid).map(|row| row.number));
+        let numbers = self.rows.iter().filter(is_valid).map(|row| row.number).collect::<BTreeSet<_>>();
         let expected = if self.format == FORMAT_NAMED { self.named } else { Some(0) };
         expected == Some(self.rows.len()) && numbers.len() == self.rows.len()
     }

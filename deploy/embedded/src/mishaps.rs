@@ -72,7 +72,8 @@ fn shares_disk(data: &Path, disk: &Path, original: &Path) -> StartError {
 
 /// Refuses metadata that lacks changes of the backup on its disks. New blocks would get the ids of that backup's (BK-8).
 pub(crate) fn refuse_older(layout: &Layout, cluster: ClusterId) -> Result<(), StartError> {
-    let disks = Vec::from_iter((0..layout.disks).filter(|&n| !layout.is_retired(n)).map(|n| layout.place(n)));
+    let disks =
+        (0..layout.disks).filter(|&n| !layout.is_retired(n)).map(|n| layout.place(n)).collect::<Vec<_>>();
     let read = |disk: &Path| place::newest(&OfflineDisk::borrow(disk).ok()?).now_or_never()?.ok()?;
     let manifests = at_once(&disks, read).into_iter().flatten().flatten();
     let newest = manifests
@@ -80,7 +81,7 @@ pub(crate) fn refuse_older(layout: &Layout, cluster: ClusterId) -> Result<(), St
         .max_by_key(|manifest| manifest.cut);
     // Other hosts may have what this one lacks.
     let Some(newest) = newest.filter(|_| !grown::is_grown(&layout.data)) else { return Ok(()) };
-    let hosts = Vec::from_iter((0..layout.hosts).map(|host| layout.folder(host)));
+    let hosts = (0..layout.hosts).map(|host| layout.folder(host)).collect::<Vec<_>>();
     if !lacks(&hosts, &newest, |store| may_be_older(store, Time(newest.cut))) {
         return Ok(());
     }
@@ -89,7 +90,7 @@ pub(crate) fn refuse_older(layout: &Layout, cluster: ClusterId) -> Result<(), St
          start the newer directory. To give up those changes, move the directories `backup` off the disks. Else restore that \
          backup: eggsctl restore {} --data {}",
         utc_minute(Time(newest.cut)),
-        Vec::from_iter(disks.iter().map(|disk| word(disk))).join(" "),
+        disks.iter().map(|disk| word(disk)).collect::<Vec<_>>().join(" "),
         word(&layout.data)
     );
     Err(refused(&layout.data, why))
@@ -102,7 +103,7 @@ pub fn is_older_than(hosts: &[PathBuf], backup: &pb::BackupManifest) -> bool {
 
 fn lacks(hosts: &[PathBuf], backup: &pb::BackupManifest, is_suspect: impl Fn(&Path) -> bool) -> bool {
     ["shard", "crossdir"].into_iter().any(|kind| {
-        let stores = Vec::from_iter(hosts.iter().map(|host| host.join(kind)));
+        let stores = hosts.iter().map(|host| host.join(kind)).collect::<Vec<_>>();
         if !stores.iter().all(|store| is_suspect(store)) {
             return false;
         }

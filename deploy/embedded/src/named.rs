@@ -128,7 +128,7 @@ impl Naming<'_> {
         for disk in given {
             self.follow_move(&disk.site)?;
         }
-        for n in Vec::from_iter(self.layout.named.keys().copied()) {
+        for n in self.layout.named.keys().copied().collect::<Vec<_>>() {
             let again = given.iter().find(|disk| disk.site.real == self.sites[n].real);
             let named = self.judge(n, again);
             self.layout.named.insert(n, named);
@@ -151,7 +151,7 @@ impl Naming<'_> {
 
     /// Follows disks that were mounted in each other's places. One that was displaced and is missing gets the place that became empty.
     fn follow_swaps(&mut self) {
-        let numbers = Vec::from_iter(self.layout.named.keys().copied());
+        let numbers = self.layout.named.keys().copied().collect::<Vec<_>>();
         for &n in &numbers {
             let id = Some(self.layout.named[&n].id);
             let found = numbers.iter().find(|&&other| self.sites[other].id() == id);
@@ -310,7 +310,7 @@ pub(crate) fn is_foreign<'a>(
     sites: impl Iterator<Item = &'a Site>,
 ) -> StartError {
     let theirs = sites.filter(|site| site.disk().is_some_and(|disk| disk.owner.cluster == cluster));
-    let paths = Vec::from_iter(theirs.map(|site| word(&site.path))).join(" ");
+    let paths = theirs.map(|site| word(&site.path)).collect::<Vec<_>>().join(" ");
     let why = format!(
         "it is a disk of another cluster ({cluster}). Empty it if you no longer need that. If that cluster has lost its metadata, \
          restore it into a new directory: eggsctl restore {paths} --data DIRECTORY"

@@ -138,7 +138,7 @@ impl HostSettings {
         let disk_count = disks.len();
         if peers.iter().all(|peer| *peer == advertised) {
             let folders = self.disk.iter().filter(|disk| disk.storage_class != CLASS_CLOUD);
-            loss::check_founding(&folder, &Vec::from_iter(folders.map(|disk| disk.path.clone())))?;
+            loss::check_founding(&folder, &folders.map(|disk| disk.path.clone()).collect::<Vec<_>>())?;
         }
         std::fs::create_dir_all(&folder).map_err(io_error)?;
         let path = self.secret_file.clone().unwrap_or_else(|| folder.join("secret"));

@@ -41,9 +41,9 @@ impl Layout {
         } else {
             layout.drop_unmade_folders();
         }
-        let mut sites = survey(&Vec::from_iter((0..layout.disks).map(|n| layout.place(n))));
+        let mut sites = survey(&(0..layout.disks).map(|n| layout.place(n)).collect::<Vec<_>>());
         let given = survey(&absolute_paths(more)).into_iter().zip(&more.disks);
-        let given = Vec::from_iter(given.map(|(site, disk)| Given { site, class: disk.storage_class }));
+        let given = given.map(|(site, disk)| Given { site, class: disk.storage_class }).collect::<Vec<_>>();
         if let Some(cluster) = cluster.filter(|_| !layout.is_read_only) {
             loss::refuse_taken_over(&layout, cluster, &sites)?;
             mishaps::leave_original(data, cluster, &mut sites, &given)?;
@@ -81,8 +81,8 @@ impl Layout {
 
     /// Learns the ids of the disks that this start has made.
     pub fn learn_new_disks(&mut self) -> Result<(), StartError> {
-        let new = Vec::from_iter(self.named.values_mut().filter(|named| named.state == State::New));
-        let sites = survey(&Vec::from_iter(new.iter().map(|named| named.path.clone())));
+        let new = self.named.values_mut().filter(|named| named.state == State::New).collect::<Vec<_>>();
+        let sites = survey(&new.iter().map(|named| named.path.clone()).collect::<Vec<_>>());
         for (named, site) in new.into_iter().zip(sites) {
             let disk = site.disk().ok_or_else(|| refused(&site.path, "it could not be formatted"))?;
             *named = Named::found(&site, disk, State::Present);
@@ -98,7 +98,7 @@ impl Layout {
     pub fn refuse_unlisted(&self, map: &pb::ClusterMapReply) -> Result<(), StartError> {
         let is_listed = |named: &Named| map.block_services.iter().any(|disk| disk.id == named.id.0);
         let unlisted = self.named.values().filter(|named| named.state == State::Foreign && !is_listed(named));
-        let sites = survey(&Vec::from_iter(unlisted.map(|named| named.path.clone())));
+        let sites = survey(&unlisted.map(|named| named.path.clone()).collect::<Vec<_>>());
         let refusal = sites
             .iter()
             .find_map(|site| Some(is_foreign(&site.path, site.disk()?.owner.cluster, sites.iter())));
@@ -112,7 +112,7 @@ impl Layout {
         }
         let there =
             self.named.values().filter(|named| matches!(named.state, State::Present | State::Foreign));
-        locate::leave_notes(&Vec::from_iter(there.map(|named| named.path.clone())), &self.data);
+        locate::leave_notes(&there.map(|named| named.path.clone()).collect::<Vec<_>>(), &self.data);
     }
 }
 

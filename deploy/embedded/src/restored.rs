@@ -35,9 +35,9 @@ pub fn write_read_only(data: &Path, cluster: ClusterId, disks: &[PathBuf]) -> Re
 fn write(mut layout: Layout, cluster: ClusterId, disks: &[PathBuf]) -> Result<(), StartError> {
     let data = layout.data.clone();
     layout.is_restored = true;
-    let folders = Vec::from_iter((0..DISKS_MAX).map(|n| resolve(&layout.place(n)).1));
+    let folders = (0..DISKS_MAX).map(|n| resolve(&layout.place(n)).1).collect::<Vec<_>>();
     let mut others = Vec::new();
-    for site in survey(&Vec::from_iter(disks.iter().map(|disk| absolute(disk)))) {
+    for site in survey(&disks.iter().map(|disk| absolute(disk)).collect::<Vec<_>>()) {
         let disk = site.disk().ok_or_else(|| refused(&site.path, "it is not a disk of EggsFS"))?;
         // A default folder keeps its number, and the next start finds the gaps as it finds any lost disk.
         match folders.iter().position(|folder| *folder == site.real) {

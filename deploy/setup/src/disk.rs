@@ -122,7 +122,7 @@ impl Disk {
             let is_it = |info: &&pb::BlockServiceInfo| {
                 disk.is_at(&info.path) && (disk.is_bucket() || is_on(info, host))
             };
-            let found = Vec::from_iter(map.block_services.iter().filter(is_it));
+            let found = map.block_services.iter().filter(is_it).collect::<Vec<_>>();
             let why =
                 found.iter().find(|info| !info.problem.is_empty()).map(|info| format!(": {}", info.problem));
             let is_served = found.iter().any(|info| flags::readable(info.flags) && info.last_seen != 0);
@@ -170,13 +170,13 @@ impl DiskChange {
 
     fn keep(&mut self, keeps: impl Fn(&Disk) -> bool) -> Result {
         let kept = Disk::all(&self.settings)?.into_iter().filter(keeps).map(|disk| disk.to_string());
-        self.settings.set("disk", Vec::from_iter(kept));
+        self.settings.set("disk", kept.collect::<Vec<_>>());
         Ok(())
     }
 
     fn add(&mut self, new: Vec<Disk>) -> Result {
         let mut all = Disk::all(&self.settings)?;
-        let more = Vec::from_iter(new.iter().filter(|disk| !all.contains(disk)).cloned());
+        let more = new.iter().filter(|disk| !all.contains(disk)).cloned().collect::<Vec<_>>();
         self.settings.add("disk", more.iter().map(Disk::to_string));
         all.extend(more);
         self.new = new;
@@ -195,7 +195,7 @@ impl Setup<'_> {
             all.into_iter().find(|settings| !settings.texts("disk").is_empty()).ok_or_else(none)?;
         let keys: &[&str] =
             if settings.service == Service::Host { &["advertise", "peers"] } else { &["shuckle"] };
-        let mut addresses = Vec::from_iter(keys.iter().flat_map(|key| settings.texts(key)));
+        let mut addresses = keys.iter().flat_map(|key| settings.texts(key)).collect::<Vec<_>>();
         addresses.extend(addresses.is_empty().then(|| eggs_client::DEFAULT_SHUCKLE.to_owned()));
         let host = HostArgs { host: settings.texts("host").pop() }.name().map_err(Error::Refused)?;
         let client = secret::connect(&addresses, self.start_timeout()).await?;
@@ -270,7 +270,7 @@ impl Setup<'_> {
                 flags::readable(info.flags) && (is_on(info, &change.host) || flags::is_bucket(info.flags));
             is_ours && change.new.iter().any(|disk| disk.is_at(&info.path))
         };
-        let new = Vec::from_iter(map.block_services.into_iter().filter(is_new));
+        let new = map.block_services.into_iter().filter(is_new).collect::<Vec<_>>();
         // The old one may have come back in its place.
         let Some(old) = change.old.take().filter(|old| new.iter().all(|new| new.id != old.id)) else {
             return Ok(new);

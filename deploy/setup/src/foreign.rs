@@ -29,10 +29,10 @@ pub(crate) fn check_for_cluster(disks: &[Disk], cluster: ClusterId, map: &pb::Cl
 fn check(disks: &[Disk], is_usable: impl Fn(&Path, Owner) -> bool) -> Result {
     let folders = disks.iter().filter(|disk| !disk.is_bucket());
     let owned = folders.filter_map(|disk| Some((&disk.path, peek(Path::new(&disk.path))?.owner)));
-    let foreign = Vec::from_iter(owned.filter(|(path, owner)| !is_usable(Path::new(path), *owner)));
+    let foreign = owned.filter(|(path, owner)| !is_usable(Path::new(path), *owner)).collect::<Vec<_>>();
     let Some(&(first, Owner { cluster, .. })) = foreign.first() else { return Ok(()) };
     let theirs = foreign.iter().filter(|(_, owner)| owner.cluster == cluster);
-    let paths = Vec::from_iter(theirs.map(|(path, _)| quoted(path))).join(" ");
+    let paths = theirs.map(|(path, _)| quoted(path)).collect::<Vec<_>>().join(" ");
     let advice = if machine::has_data() {
         format!(
             "Leave it out, or empty it if you no longer need its files. If that cluster has lost its metadata, restore it into a new \

@@ -68,7 +68,7 @@ impl Host {
         let address = advertised_address(&format!("{host}:{}", Service::Shuckle.port())).map_err(wrong)?;
         // A host that is not the first of its list never founds a cluster.
         let peers =
-            Vec::from_iter(others.iter().filter(|other| **other != address).chain([&address]).cloned());
+            others.iter().filter(|other| **other != address).chain([&address]).cloned().collect::<Vec<_>>();
         let services: &[Service] = if self.one_process { &[Service::Host] } else { &Service::SEPARATE };
         let unused = if self.one_process { Service::Shuckle } else { Service::Host };
         if Settings::read(unused)?.has("advertise")
@@ -99,7 +99,7 @@ impl Host {
                 _ => settings.set("shuckle", peers.clone()),
             }
             if matches!(service, Service::Blockd | Service::Host) {
-                settings.set("disk", Vec::from_iter(self.disks.iter().map(Disk::to_string)));
+                settings.set("disk", self.disks.iter().map(Disk::to_string).collect::<Vec<_>>());
             }
             if machine::has_data() {
                 self.check_unchanged(&before, &settings)?;
@@ -232,7 +232,7 @@ impl Setup<'_> {
             let is_lost = |info: &&pb::BlockServiceInfo| {
                 is_on(info, &name) && info.flags & (flags::STALE | flags::LOST) != 0
             };
-            Vec::from_iter(map.block_services.iter().filter(is_lost).map(|info| info.id))
+            map.block_services.iter().filter(is_lost).map(|info| info.id).collect::<Vec<_>>()
         };
         for settings in services.all.iter_mut().filter(|settings| !settings.texts("disk").is_empty()) {
             settings.add("replaced", lost(&map).into_iter().map(|id| BlockServiceId(id).to_string()));
@@ -299,7 +299,7 @@ impl Setup<'_> {
         Services { name, address, old_address, .. }: Services,
     ) -> Result<Joined> {
         let hosts_missing = |map: &pb::ClusterMapReply| {
-            let hosts = std::collections::BTreeSet::from_iter(map.stores.iter().map(|store| &store.host));
+            let hosts = map.stores.iter().map(|store| &store.host).collect::<std::collections::BTreeSet<_>>();
             (map.replicas as usize).saturating_sub(hosts.len())
         };
         let missing = |map: &pb::ClusterMapReply| {
@@ -344,7 +344,7 @@ pub fn readdress_command(unreachable: &[String]) -> Option<String> {
         Service::Host => (" --one-process", registry.texts("disk")),
         _ => ("", Settings::read(Service::Blockd).ok()?.texts("disk")),
     };
-    let disks = Vec::from_iter(disks.iter().map(quoted)).join(" ");
+    let disks = disks.iter().map(quoted).collect::<Vec<_>>().join(" ");
     Some(format!(
         "eggsctl host init --advertise {} --name {}{layout} --disk {disks}",
         quoted(address),

@@ -65,7 +65,7 @@ pub(crate) fn is_unmounted(folder: &Path) -> bool {
             .lines()
             .filter(|line| !line.starts_with('#'))
             .filter_map(|line| line.split_whitespace().nth(1));
-        Vec::from_iter(points.map(|point| std::path::PathBuf::from(point.replace("\\040", " "))))
+        points.map(|point| std::path::PathBuf::from(point.replace("\\040", " "))).collect::<Vec<_>>()
     };
     let mounted = lists("/proc/self/mounts");
     lists("/etc/fstab").iter().any(|point| {

@@ -62,9 +62,9 @@ impl Plan {
             if !disks.is_empty() {
                 // With the `-`, a disk that is missing does not keep the others from being served.
                 let folders = disks.iter().filter(|disk| !disk.is_bucket());
-                let lines = String::from_iter(
-                    folders.map(|disk| format!("ReadWritePaths={}\n", word(&format!("-{}", disk.path)))),
-                );
+                let lines = folders
+                    .map(|disk| format!("ReadWritePaths={}\n", word(&format!("-{}", disk.path))))
+                    .collect::<String>();
                 let text =
                     format!("# Written by eggsctl, from {}.\n[Service]\n{lines}", settings.path().display());
                 plan.files.push((unit.with_extension("service.d").join("eggsctl.conf"), text));

@@ -127,7 +127,7 @@ pub(crate) fn json_peer(peer: &Peer) -> Value {
 }
 
 async fn peers(State(state): State<Arc<Shared>>) -> Answer {
-    let peers = Value::from_iter(state.config.client.peers().await?.iter().map(json_peer));
+    let peers = state.config.client.peers().await?.iter().map(json_peer).collect::<Value>();
     Ok(Json(json!({ "peers": peers })).into_response())
 }
 

@@ -97,6 +97,6 @@ async fn store(state: &Shared, path: &[u8], request: Request) -> Answer {
 async fn locate(state: &Shared, path: &[u8], warm: bool) -> Answer {
     let file = state.config.client.open(path).await?;
     let at_peer = |found: &AtPeer| json!({ "peer": json_peer(&found.peer), "home_bytes": found.bytes, "cached_bytes": found.cached });
-    let peers = Value::from_iter(file.at_peers(warm).await?.iter().map(at_peer));
+    let peers = file.at_peers(warm).await?.iter().map(at_peer).collect::<Value>();
     Ok(Json(json!({ "size": file.size(), "local_bytes": file.cached(0..file.size()).await?.cached, "peers": peers })).into_response())
 }

@@ -77,7 +77,7 @@ async fn answer(state: &Arc<Shared>, uri: &Uri, request: &HeaderMap) -> Result<R
     let _place = state.holders.requests.try_acquire().map_err(|error| Code::Busy.with(error))?;
     let mut parts = uri.path().trim_start_matches(SHARE_LINKS).split('/').filter(|part| !part.is_empty());
     let token = parts.next().unwrap_or_default();
-    let names = Vec::from_iter(parts.map(decoded));
+    let names = parts.map(decoded).collect::<Vec<_>>();
     let needs_password = Internal::needs_password(token);
     // A browser may send the password of another link along.
     let password = typed_password(request).filter(|_| needs_password).unwrap_or_default();

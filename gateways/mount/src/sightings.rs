@@ -137,14 +137,12 @@ mod tests {
             (0..).step_by(NEIGHBOURS as usize).filter(|&node| offset_of(NodeId(node)) == offset_of(first));
         let name = NameInDir { directory: InodeId::ROOT, name: vec![b'n'; 255].into() };
         let nodes = sharing.flat_map(|node| node..node + NEIGHBOURS).take(70);
-        let all = Vec::from_iter(nodes.map(|node| Sighting {
-            node: NodeId(node),
-            identity: 7,
-            name: name.clone(),
-        }));
+        let all = nodes
+            .map(|node| Sighting { node: NodeId(node), identity: 7, name: name.clone() })
+            .collect::<Vec<_>>();
         for sighting in &all {
             write(&file, sighting).unwrap();
         }
-        assert_eq!(read(&file, first).unwrap(), Vec::from_iter(all.into_iter().rev().take(58)));
+        assert_eq!(read(&file, first).unwrap(), all.into_iter().rev().take(58).collect::<Vec<_>>());
     }
 }

@@ -181,7 +181,7 @@ impl Bucket {
 
     /// Follows names from the bucket's directory as far as they are directories.
     pub async fn reach(&self, names: &[Bytes], opens: bool) -> S3Result<Reached> {
-        let path = Vec::from_iter([&self.name].into_iter().chain(names).cloned());
+        let path = [&self.name].into_iter().chain(names).cloned().collect::<Vec<_>>();
         let root = self.former_root.as_ref().unwrap_or(&self.caller.root);
         let mut reached = root.at(self.at).reach(path, opens).await.s3()?;
         reached.depth = reached
@@ -193,7 +193,7 @@ impl Bucket {
             && key::is_beside(last)
             && reached.metadata.as_ref().is_some_and(Metadata::is_file)
         {
-            let path = Vec::from_iter([&self.name].into_iter().chain(above).cloned());
+            let path = [&self.name].into_iter().chain(above).cloned().collect::<Vec<_>>();
             reached.named_at = root.at(self.at).reach(path, false).await.s3()?.named_at;
         }
         if self.at.is_unset() || self.caller.rooted_at <= self.at {

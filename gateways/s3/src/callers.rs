@@ -99,7 +99,7 @@ async fn rooted_at(client: &Client, key: &AccessKey) -> S3Result<Time> {
         return Ok(Time::ZERO);
     }
     let names = key.root_path.split(|&byte| byte == b'/').filter(|name| !name.is_empty());
-    let names = Vec::from_iter(names.map(Bytes::copy_from_slice));
+    let names = names.map(Bytes::copy_from_slice).collect::<Vec<_>>();
     let top = client.names_in(InodeId::ROOT, "/").s3()?.at(Time::ZERO);
     match top.reach(names, false).await {
         Ok(reached) if reached.inode == key.root => Ok(reached.named_at),

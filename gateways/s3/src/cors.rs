@@ -107,7 +107,7 @@ impl Page {
             Sharing::Everything => "ETag, *".to_owned(),
             Sharing::ByRule(rule) => {
                 set(headers, header::ACCESS_CONTROL_ALLOW_METHODS, &rule.methods.join(", "));
-                Vec::from_iter(rule.exposed.iter().map(String::as_str).chain(["ETag"])).join(", ")
+                rule.exposed.iter().map(String::as_str).chain(["ETag"]).collect::<Vec<_>>().join(", ")
             }
         };
         let mut named = listed.0.iter().filter(|pattern| *pattern != "*");

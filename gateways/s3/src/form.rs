@@ -103,7 +103,7 @@ async fn authorize(form: &Form, callers: &Callers) -> S3Result<(Signer, RangeInc
         return Err(s3_error!(SignatureDoesNotMatch, "the signature is not that of the form's policy"));
     }
     // Some signers break the lines of base64.
-    let encoded = String::from_iter(signature.policy.split_ascii_whitespace());
+    let encoded = signature.policy.split_ascii_whitespace().collect::<String>();
     let json = BASE64.decode(encoded.as_bytes());
     let json = json.map_err(|_| s3_error!(InvalidPolicyDocument, "the policy is not base64"))?;
     let policy = Policy::parse(&json).s3()?;

@@ -215,7 +215,9 @@ fn guard(mut parts: Parts, mut body: Guarded, exchange: &Exchange) -> S3Result<R
         let _ = exchange.region.set(FIRST_REGION);
         return Err(refusal).s3();
     }
-    for (name, value) in Vec::from_iter(head.headers_in_url().map(|(name, value)| (name, value.to_owned()))) {
+    for (name, value) in
+        head.headers_in_url().map(|(name, value)| (name, value.to_owned())).collect::<Vec<_>>()
+    {
         let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
             return Err(s3_error!(InvalidArgument, "a parameter x-amz-* does not fit a header"));
         };

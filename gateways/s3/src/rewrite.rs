@@ -62,7 +62,7 @@ pub fn head(request: &mut Parts) -> S3Result<()> {
 
 /// Removes a header. Several lines of it are one list.
 fn take_joined(headers: &mut HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
-    let lines = Vec::from_iter(headers.get_all(name).iter().map(HeaderValue::as_bytes));
+    let lines = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>();
     let joined = lines.join(&b',');
     headers.remove(name)?;
     HeaderValue::try_from(joined).ok()
@@ -83,7 +83,7 @@ fn hide_parameters(uri: &mut Uri) -> S3Result<()> {
     let is_shown = |pair: &&str| {
         form_urlencoded::parse(pair.as_bytes()).all(|(name, _)| !HIDDEN_PARAMETERS.contains(&&*name))
     };
-    let shown = Vec::from_iter(query.split('&').filter(is_shown)).join("&");
+    let shown = query.split('&').filter(is_shown).collect::<Vec<_>>().join("&");
     *uri = Uri::try_from(format!("{}?{shown}", uri.path())).map_err(|_| s3_error!(InvalidURI))?;
     Ok(())
 }

@@ -50,7 +50,7 @@ impl RootKeyArgs {
     /// For a process with another working directory, and the same environment.
     pub fn to_flags(&self) -> std::io::Result<Vec<std::ffi::OsString>> {
         let mut flags =
-            Vec::from_iter(self.s3_access_key.iter().map(|id| format!("--s3-access-key={id}").into()));
+            self.s3_access_key.iter().map(|id| format!("--s3-access-key={id}").into()).collect::<Vec<_>>();
         flags.extend(self.s3_buckets.iter().map(|name| format!("--s3-buckets={name}").into()));
         for (flag, file) in [
             ("--s3-access-key-file", &self.s3_access_key_file),
@@ -68,7 +68,7 @@ impl RootKeyArgs {
         let id = from_file_or(self.s3_access_key_file.as_deref(), self.s3_access_key.clone())?;
         let secret = from_file_or(self.s3_secret_key_file.as_deref(), std::env::var(SECRET_VARIABLE).ok())?;
         let names = self.s3_buckets.iter().map(|name| name.trim().to_owned());
-        let buckets = Vec::from_iter(names.filter(|name| !name.is_empty()));
+        let buckets = names.filter(|name| !name.is_empty()).collect::<Vec<_>>();
         if id.is_empty() && secret.is_empty() && buckets.is_empty() {
             return Ok(None);
         }

@@ -43,8 +43,10 @@ impl Claims {
         let trailer = text(headers, "x-amz-trailer");
         let trailing = trailer
             .map(|name| Algorithm::parse(name.to_ascii_lowercase().trim_start_matches("x-amz-checksum-")));
-        let mut sent =
-            Vec::from_iter(Algorithm::ALL.into_iter().filter(|known| headers.contains_key(known.header())));
+        let mut sent = Algorithm::ALL
+            .into_iter()
+            .filter(|known| headers.contains_key(known.header()))
+            .collect::<Vec<_>>();
         sent.extend(trailing.transpose().s3()?);
         if sent.len() > 1 {
             return Err(s3_error!(InvalidRequest, "a request has at most one x-amz-checksum-*"));

@@ -89,7 +89,7 @@ impl Pinned {
     /// Forgets directories that were purged or that another janitor counts. `is_stale` gets each with the time of its next look.
     pub fn forget(&mut self, is_stale: impl Fn(InodeId, Time) -> bool) {
         let stale = self.directories.iter().filter(|&(&directory, &(_, next))| is_stale(directory, next));
-        for directory in Vec::from_iter(stale.map(|(&directory, _)| directory)) {
+        for directory in stale.map(|(&directory, _)| directory).collect::<Vec<_>>() {
             self.set(directory, Sum::default(), Time::ZERO);
         }
     }

@@ -106,7 +106,7 @@ impl Disks {
     /// Whether each of these new blocks has the span's class and a drive of its own, in a failure domain that the span can lose.
     pub fn keeps_apart(&self, span: &pb::Span, placed: &[pb::PlacedBlock]) -> bool {
         let Some(pb::Blocks { blocks, parity, .. }) = &span.blocks else { return false };
-        let mut holders = Vec::from_iter(blocks.iter().map(|block| block.block_service));
+        let mut holders = blocks.iter().map(|block| block.block_service).collect::<Vec<_>>();
         holders.extend(placed.iter().map(|block| block.block_service));
         placed.iter().all(|new| {
             let Some(disk) = self.get(BlockServiceId(new.block_service)) else { return false };

@@ -90,7 +90,7 @@ mod tests {
         let janitor = Some(pb::JanitorInfo { boot: 1, alive: true, members, ..Default::default() });
         let map = pb::ClusterMapReply { janitor, ..Default::default() };
         let janitor_of = |id| {
-            let boots = Vec::from_iter((1..=3).filter(|&boot| is_assigned(&map, boot, id)));
+            let boots = (1..=3).filter(|&boot| is_assigned(&map, boot, id)).collect::<Vec<_>>();
             assert_eq!(boots.len(), 1, "TI-5");
             boots[0]
         };

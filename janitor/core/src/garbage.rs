@@ -128,8 +128,8 @@ mod tests {
             let lender = InodeId::new(InodeType::File, ShardId(u8::from(n == 5)), n as u64).0;
             pb::GarbageLoan { file: 9, lender, borrower: 7 }
         };
-        let returns = returns(&Vec::from_iter((0..LENDERS_MAX + 3).map(listed)));
-        let sizes = Vec::from_iter(returns.iter().map(|one| (one.shard.0, one.op.loans.len())));
+        let returns = returns(&(0..LENDERS_MAX + 3).map(listed).collect::<Vec<_>>());
+        let sizes = returns.iter().map(|one| (one.shard.0, one.op.loans.len())).collect::<Vec<_>>();
         assert_eq!(sizes, [(0, LENDERS_MAX), (0, 2), (1, 1)]);
         for Return { op, forget, .. } in returns {
             let forgotten = forget.loans.iter().map(|loan| pb::Loan { lender: loan.lender, borrower: 7 });

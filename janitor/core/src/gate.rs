@@ -27,10 +27,11 @@ pub fn write_offs(
     let disks = Disks::of(map);
     let mut verdict = watch.look(&disks, given_up, limits, now);
     let away = verdict.outlooks.iter().map(|outlook| BlockServiceId(outlook.block_service));
-    let classes = BTreeSet::from_iter(away.filter_map(|id| Some(disks.get(id)?.storage_class)));
-    let useful = BTreeSet::from_iter(
-        classes.into_iter().filter(|&class| can_rebuild_from(class, &disks, given_up, map)),
-    );
+    let classes = away.filter_map(|id| Some(disks.get(id)?.storage_class)).collect::<BTreeSet<_>>();
+    let useful = classes
+        .into_iter()
+        .filter(|&class| can_rebuild_from(class, &disks, given_up, map))
+        .collect::<BTreeSet<_>>();
     let helps = |id: &BlockServiceId| disks.get(*id).is_some_and(|disk| useful.contains(&disk.storage_class));
     verdict.give_up.retain(helps);
     for outlook in &mut verdict.outlooks {
@@ -66,7 +67,7 @@ fn can_rebuild(shape: &pb::Shape, disks: &Disks, given_up: &BTreeSet<BlockServic
             .iter()
             .filter(|(id, disk)| pool.has(disk.storage_class) && counts(*id, disk))
             .map(|(id, _)| id.0);
-        BTreeSet::from_iter(ids.map(|id| if shape.is_fitted() { disks.drive(id) } else { id })).len()
+        ids.map(|id| if shape.is_fitted() { disks.drive(id) } else { id }).collect::<BTreeSet<_>>().len()
     };
     let missing = places(&|id, disk| silent(disk) || given_up.contains(&id)).min(shape.parity as usize);
     let blocks_left = (shape.data as usize + shape.parity as usize).saturating_sub(missing);
@@ -138,7 +139,7 @@ mod tests {
             available_bytes: 1 << 30,
             ..Default::default()
         };
-        let block_services = Vec::from_iter((1..).zip(flags).map(disk));
+        let block_services = (1..).zip(flags).map(disk).collect::<Vec<_>>();
         let shape =
             pb::Shape { storage_class: 3, data, parity, fit: pb::Fit::AnyClass.into(), ..Default::default() };
         let shapes = vec![pb::ShapeCount { shape: Some(shape), spans: 1, files: 1 }];

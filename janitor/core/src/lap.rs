@@ -45,7 +45,7 @@ impl Standings {
     /// Judges the time since `start`, in all of which the janitor has had work and was not held back.
     pub fn since(&self, start: &Standings, flight: Flight) -> Lap {
         let moved = |(boot, bytes): (&u64, &u64)| bytes.checked_sub(*start.others_bytes.get(boot)?);
-        let mut others = Vec::from_iter(self.others_bytes.iter().filter_map(moved));
+        let mut others = self.others_bytes.iter().filter_map(moved).collect::<Vec<_>>();
         others.sort_unstable();
         let Some(&usual) = others.get(others.len().saturating_sub(1) / 2) else { return Lap::KeptUp };
         let took = self.at.since(start.at);

@@ -70,8 +70,8 @@ fn places() -> Places {
     let root = InodeId::ROOT.0;
     let root =
         DirectoryPlaces { directory: root, owner: root, retention: Some(keep(KEEP)), ..Default::default() };
-    let all = Vec::from_iter(Site::ALL.into_iter().map(Site::place).chain([root]));
-    let asked = Vec::from_iter(all.iter().map(|place| InodeId(place.directory)));
+    let all = Site::ALL.into_iter().map(Site::place).chain([root]).collect::<Vec<_>>();
+    let asked = all.iter().map(|place| InodeId(place.directory)).collect::<Vec<_>>();
     let mut places = Places::default();
     places.learn(&asked, all);
     places
@@ -128,7 +128,7 @@ proptest! {
         let places = places();
         let top = Site::Top.inode();
         let pin = |&instant: &u64| Pin { directory: InodeId::ROOT.0, instant, ..Pin::default() };
-        let pins = Vec::from_iter(instants.iter().map(pin));
+        let pins = instants.iter().map(pin).collect::<Vec<_>>();
         let rule = |dead: &Dead| places.rule(dead.site.inode(), &pins, GRACE);
         let mut history = History::default();
         for dead in all.iter().filter(|dead| dead.site.is_below_top()) {

@@ -52,7 +52,7 @@ impl Limits {
     /// still.
     fn allow(&self, disks: &Disks, missing: &BTreeSet<BlockServiceId>) -> bool {
         let allowed = self.allowed(disks.len());
-        if BTreeSet::from_iter(missing.iter().map(|id| disks.drive(id.0))).len() <= allowed {
+        if missing.iter().map(|id| disks.drive(id.0)).collect::<BTreeSet<_>>().len() <= allowed {
             return true;
         }
         let hosts = hosts(disks, missing);

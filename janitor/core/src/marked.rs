@@ -41,7 +41,7 @@ mod tests {
         let marks = [(7, true, true), (8, false, false), (7, true, true), (9, true, true), (9, true, false)];
         let mark =
             |(file, (identity, is_dead, is_lent))| Mark { file: InodeId(file), identity, is_dead, is_lent };
-        let marks = Vec::from_iter((0..).zip(marks).map(mark));
+        let marks = (0..).zip(marks).map(mark).collect::<Vec<_>>();
         assert_eq!(worth_restriping(&marks), [1, 2].map(InodeId).into());
     }
 }

@@ -138,7 +138,7 @@ mod tests {
     use crate::disks::tests::{disks, span as copies};
 
     fn span(data: u32, parity: u32) -> pb::Span {
-        let span = copies(&Vec::from_iter(1..=u64::from(data + parity)));
+        let span = copies(&(1..=u64::from(data + parity)).collect::<Vec<_>>());
         let blocks = pb::Blocks { data, parity, stripes: 2, cell_size: 4096, ..span.blocks.unwrap() };
         pb::Span { blocks: Some(blocks), ..span }
     }

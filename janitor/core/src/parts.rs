@@ -39,7 +39,7 @@ impl Parts {
     /// What all janitors have removed for a job, if their parts cover every shard.
     pub fn whole<'a>(&'a self, job: u64, others: impl Iterator<Item = &'a pb::JanitorUpkeep>) -> Option<Sum> {
         let all = others.flat_map(|other| &other.parts).chain(&self.0);
-        let parts = Vec::from_iter(all.filter(|part| part.job == job));
+        let parts = all.filter(|part| part.job == job).collect::<Vec<_>>();
         let is_covered = ShardId::all().all(|shard| parts.iter().any(|part| share_of(part).owns(shard)));
         let add = |sum: Sum, part: &&pb::JobPart| Sum {
             entries: sum.entries.saturating_add(part.files),

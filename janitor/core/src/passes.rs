@@ -30,7 +30,7 @@ fn may_be_movable(shape: &pb::Shape, disks: &Disks) -> bool {
     }
     let by_drives = pb::Shape { in_domains: shape.on_drives.clone(), ..shape.clone() };
     shape.can_be_evened(&in_domains(shape, disks, is_here))
-        || by_drives.can_be_evened(&Vec::from_iter(on_drives.into_values()))
+        || by_drives.can_be_evened(&on_drives.into_values().collect::<Vec<_>>())
 }
 
 pub(crate) fn has_room(disk: &Disk) -> bool {

@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn files_of_all_ages_wake_the_drives_twice_in_a_period() {
         let period = Duration::from_secs(100);
-        let mut scrubbed = Vec::from_iter((950..1000).map(|second| Time(second * SECOND)));
+        let mut scrubbed = (950..1000).map(|second| Time(second * SECOND)).collect::<Vec<_>>();
         let mut wakes = std::collections::BTreeMap::new();
         for second in 1000..1100 {
             let now = Time(second * SECOND);

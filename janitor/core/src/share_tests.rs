@@ -179,7 +179,7 @@ fn each_span_has_one_deputy_which_is_not_its_owner() {
                 let mut search = Search::of_deputy(share);
                 search.reads(&file) && search.takes(&file, number << 20)
             };
-            let [deputy] = Vec::from_iter(shares(count).filter(takes))[..] else {
+            let [deputy] = shares(count).filter(takes).collect::<Vec<_>>()[..] else {
                 panic!("{count}: {file:?}")
             };
             assert!(!deputy.has_span(&file, number << 20));

@@ -87,7 +87,7 @@ pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, Bloc
                 && allows(from, to)
                 && fits(disk, giver, need.block_bytes)
         };
-        let to = Vec::from_iter(disks.iter().filter(|&(id, disk)| takes(id.0, disk)).map(|(id, _)| id));
+        let to = disks.iter().filter(|&(id, disk)| takes(id.0, disk)).map(|(id, _)| id).collect::<Vec<_>>();
         (!to.is_empty()).then(|| BlockMove { need: Need { copy: vec![index], ..need.clone() }, to })
     };
     let makes_no_pair = |from, to| domain(from) == domain(to) || in_domain(to) < in_domain(from);

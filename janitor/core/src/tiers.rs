@@ -95,7 +95,7 @@ pub fn storage_on_return(
 ) -> Result<Storage, String> {
     let staying = || disks.iter().map(|(_, disk)| disk).filter(|disk| !disk.to_be_emptied());
     let of_class = |class: u8| staying().filter(move |disk| disk.storage_class == u32::from(class));
-    let classes = BTreeSet::from_iter(staying().filter_map(|disk| u8::try_from(disk.storage_class).ok()));
+    let classes = staying().filter_map(|disk| u8::try_from(disk.storage_class).ok()).collect::<BTreeSet<_>>();
     let mut classes = Vec::from_iter(classes);
     let free_bytes = |class| of_class(class).map(|disk| u128::from(disk.available_bytes)).sum::<u128>();
     classes.sort_by_cached_key(|&class| Reverse(free_bytes(class)));

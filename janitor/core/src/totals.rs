@@ -61,7 +61,7 @@ pub struct Climb {
 impl Climb {
     pub fn new(page: pb::ListUntoldReply) -> Climb {
         let waiting =
-            BTreeMap::from_iter(page.untold.into_iter().map(|report| (InodeId(report.inode), report)));
+            page.untold.into_iter().map(|report| (InodeId(report.inode), report)).collect::<BTreeMap<_, _>>();
         let awaited = page.awaited.iter().map(|child| InodeId(child.inode));
         let unpropagated = waiting.keys().copied().chain(awaited).collect();
         Climb { awaited: page.awaited, waiting, unpropagated, ..Climb::default() }
@@ -123,14 +123,14 @@ impl Climb {
         let counts = self.waves <= COUNTING_STEPS && !self.has_failed;
         let counting = self.waiting.values().filter(|report| report.is_counting && counts);
         let step = |directory| (InodeId(directory), Op::CountEntries(pb::CountEntries { directory }));
-        let steps = Vec::from_iter(counting.map(|report| step(report.inode)));
+        let steps = counting.map(|report| step(report.inode)).collect::<Vec<_>>();
         self.has_counted |= !steps.is_empty();
         awaited.chain(steps).collect()
     }
 
     fn propagate(&mut self) -> Vec<(InodeId, Op)> {
         // A directory whose child is propagated now will have a later report.
-        let above = BTreeSet::from_iter(self.waiting.values().map(|report| InodeId(report.counted_in)));
+        let above = self.waiting.values().map(|report| InodeId(report.counted_in)).collect::<BTreeSet<_>>();
         let is_circle = self.waiting.keys().all(|inode| above.contains(inode));
         let mut wave = Vec::new();
         for (inode, report) in self.waiting.extract_if(.., |inode, _| is_circle || !above.contains(inode)) {

@@ -132,7 +132,7 @@ impl Check<'_> {
         while !waiting.is_empty() {
             let borrowers = std::mem::take(&mut waiting);
             let verdicts =
-                Vec::from_iter(borrowers.iter().map(|found| judge(context, InodeId(found.file), area)));
+                borrowers.iter().map(|found| judge(context, InodeId(found.file), area)).collect::<Vec<_>>();
             let verdicts: Vec<Result<Verdict>> =
                 stream::iter(verdicts).buffered(FILES_IN_FLIGHT).collect().await;
             let mut harmless = Vec::new();
@@ -195,12 +195,14 @@ impl Check<'_> {
 }
 
 async fn locate(context: &Context, step: &pb::MarkArea, targets: &[u64]) -> Result<u32> {
-    let targets = BTreeSet::from_iter(targets.iter().copied());
-    let asked = Vec::from_iter(targets.into_iter().map(|inode| context.upkeep.attributes_of(InodeId(inode))));
+    let targets = targets.iter().copied().collect::<BTreeSet<_>>();
+    let asked =
+        targets.into_iter().map(|inode| context.upkeep.attributes_of(InodeId(inode))).collect::<Vec<_>>();
     let asked: Vec<Option<pb::Attributes>> =
         stream::iter(asked).buffered(FILES_IN_FLIGHT).try_collect().await?;
     let inside = asked.into_iter().flatten().filter(|found| !found.areas.is_empty());
-    let found = Vec::from_iter(inside.map(|found| pb::InodeAreas { inode: found.inode, areas: found.areas }));
+    let found =
+        inside.map(|found| pb::InodeAreas { inode: found.inode, areas: found.areas }).collect::<Vec<_>>();
     if found.is_empty() {
         return Ok(0);
     }
@@ -214,7 +216,7 @@ async fn locate(context: &Context, step: &pb::MarkArea, targets: &[u64]) -> Resu
 pub(crate) async fn published(context: &Context, marked: &pb::MarkedFile) -> Result<()> {
     let file = InodeId(marked.file);
     let areas =
-        BTreeMap::from_iter(context.client.areas().await?.into_iter().map(|area| (area.number, area)));
+        context.client.areas().await?.into_iter().map(|area| (area.number, area)).collect::<BTreeMap<_, _>>();
     for &number in &marked.unchecked_areas {
         let area = areas.get(&number).filter(|area| area.state() != pb::AreaState::Clearing);
         if area.is_some_and(|area| area.state() == pb::AreaState::Marking) {

@@ -101,7 +101,7 @@ impl Pass<'_> {
         loop {
             let mut spans = present(self.context.client.spans(file).await)?;
             spans.retain(|span| span.is_only_on_disks() && !self.is_lost(span));
-            let copies = Vec::from_iter(spans.into_iter().map(|span| self.span(file, span)));
+            let copies = spans.into_iter().map(|span| self.span(file, span)).collect::<Vec<_>>();
             let copied: Vec<_> = stream::iter(copies).buffer_unordered(SPANS_IN_FLIGHT).collect().await;
             let Some(error) = copied.into_iter().find_map(Result::err) else { return Ok(()) };
             tries += 1;

@@ -258,7 +258,7 @@ impl Progress {
 
 impl Hold {
     fn of(state: &State) -> Hold {
-        let mut disks = Vec::from_iter(state.disks.values().map(|progress| progress.promise.clone()));
+        let mut disks = state.disks.values().map(|progress| progress.promise.clone()).collect::<Vec<_>>();
         if disks.is_empty() {
             // This janitor has just taken over, and does not know what the drill reads.
             disks.push(Promise::default());

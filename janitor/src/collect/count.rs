@@ -98,7 +98,7 @@ impl Counter<'_> {
             rest(self.effort(), began).await;
             // Hosts of 0.3.0 answer for all shares.
             let own = listed.directories.iter().copied().map(InodeId).filter(|id| share.owns(id.shard()));
-            self.count_all(Vec::from_iter(own), false).await?;
+            self.count_all(own.collect::<Vec<_>>(), false).await?;
             let last = (listed.last_visit, listed.directories.last().copied().unwrap_or_default());
             if !listed.more || last.0 == 0 || last <= (op.after_visit, op.after_directory) {
                 return Ok(());

@@ -25,7 +25,7 @@ pub(crate) async fn enforce(context: &Context, top: InodeId, bytes: u64) -> Resu
     let Some(until) = history.cut(bytes, usage.past_bytes) else { return Ok(history.fixed_bytes()) };
     let due_until = until.min(Time(context.now().0.saturating_sub(context.grace_ns())));
     let due = oldest.into_iter().filter(|&(_, died_at)| died_at <= due_until);
-    let due = Vec::from_iter(due.map(|(directory, _)| directory));
+    let due = due.map(|(directory, _)| directory).collect::<Vec<_>>();
     let mut gone = Sum::default();
     for directories in due.chunks(DIRECTORIES as usize) {
         let Some(mut round) = Round::begin(context, context.upkeep_share(), None).await? else { break };

@@ -136,7 +136,7 @@ impl<'a> Look<'a> {
         if let Some(last) = last.filter(|_| job.is_none())
             && let Some(windows) = last.windows(&self.visit, pins)
         {
-            let times = Vec::from_iter(windows.iter().map(|window| (window.since, window.until)));
+            let times = windows.iter().map(|window| (window.since, window.until)).collect::<Vec<_>>();
             if let Some((entries, next_deaths)) =
                 upkeep.dead_entries_of_windows(self.directory, &times).await?
             {

@@ -50,7 +50,7 @@ impl Known {
         let began = Instant::now();
         if !self.places.knows(directory) {
             let asked = upcoming.iter().copied().chain([directory]).filter(|&next| !self.places.knows(next));
-            let asked = Vec::from_iter(BTreeSet::from_iter(asked));
+            let asked = Vec::from_iter(asked.collect::<BTreeSet<_>>());
             self.places.learn(&asked, round.context.upkeep.places(&asked).await?);
         }
         round.learn(&mut self.places, directory).await?;

@@ -109,7 +109,7 @@ impl Round<'_> {
         agenda: &mut Agenda,
     ) -> Result<Vec<(pb::Entry, InodeId)>, ClientError> {
         let context = self.context;
-        let stats = Vec::from_iter(due.iter().map(|&(_, inode)| self.is_used(inode)));
+        let stats = due.iter().map(|&(_, inode)| self.is_used(inode)).collect::<Vec<_>>();
         let used: Vec<_> = stream::iter(stats).buffered(STATS_AT_ONCE).try_collect().await?;
         let now = context.now();
         let mut closed = Vec::new();

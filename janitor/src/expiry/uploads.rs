@@ -58,7 +58,7 @@ impl Round<'_> {
         let options = ListOptions { page: PAGE, ..ListOptions::default() };
         let mut listing = context.client.list_inode(upload.target, options);
         while let Some(page) = listing.next_page().await? {
-            let parts = Vec::from_iter(page.into_iter().map(|part| (part.name, part.target)));
+            let parts = page.into_iter().map(|part| (part.name, part.target)).collect::<Vec<_>>();
             for unlinked in context.upkeep.unlink_expected(upload.target, &parts).await {
                 unlinked.or_else(|error| if is_gone(&error) { Ok(()) } else { Err(error) })?;
             }

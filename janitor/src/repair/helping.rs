@@ -67,7 +67,7 @@ impl Round {
             .await;
         }
         let mut spans =
-            Vec::from_iter(std::iter::from_fn(|| queue.pop()).filter(|(_, urgency)| !urgency.lost));
+            std::iter::from_fn(|| queue.pop()).filter(|(_, urgency)| !urgency.lost).collect::<Vec<_>>();
         spans.sort_by_key(|&(key, urgency)| (urgency, Reverse(key)));
         spans.into_iter().map(|(key, urgency)| (key, urgency.redundancy)).collect()
     }

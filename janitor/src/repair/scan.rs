@@ -71,7 +71,7 @@ pub(crate) async fn on_disk(
     mut found: impl FnMut(SpanKey, &Span),
 ) -> u64 {
     let mut waiting = 0;
-    for shards in Vec::from_iter(ShardId::all()).chunks(SHARDS_IN_FLIGHT) {
+    for shards in ShardId::all().collect::<Vec<_>>().chunks(SHARDS_IN_FLIGHT) {
         if shards.iter().any(|&shard| unanswered.is_silent(shard)) {
             search.doubt();
         }
@@ -80,7 +80,7 @@ pub(crate) async fn on_disk(
         let first_page = |shard| async move {
             (shard, context.upkeep.files_of_service(shard, service.0, InodeId::NULL, PAGE).await)
         };
-        for (shard, page) in join_all(Vec::from_iter(asked.map(first_page))).await {
+        for (shard, page) in join_all(asked.map(first_page).collect::<Vec<_>>()).await {
             let told =
                 async { on_disk_of_shard(context, shard, service, page?, search, &mut found).await }.await;
             let of_shard = unanswered.note(shard, told);

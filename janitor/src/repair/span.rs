@@ -129,9 +129,11 @@ pub(crate) async fn relieve(
 ) -> Result<Fixed, ClientError> {
     let disks = context.disks();
     let wanted = |span: &Span| {
-        let only = Vec::from_iter(
-            only.iter().copied().filter(|&to| can_move(span, &disks, from, &[BlockServiceId(to)])),
-        );
+        let only = only
+            .iter()
+            .copied()
+            .filter(|&to| can_move(span, &disks, from, &[BlockServiceId(to)]))
+            .collect::<Vec<_>>();
         if only.is_empty() {
             Wanted::default()
         } else {

@@ -72,12 +72,11 @@ impl Drop for Turn<'_> {
 /// Whether users are busy on some host.
 async fn sample(context: &Context) -> Option<bool> {
     let disks = context.disks();
-    let here = Vec::from_iter(
-        disks
-            .iter()
-            .map(|(id, _)| id)
-            .filter(|&id| disks.presence(id) == Presence::Here && !disks.is_bucket(id)),
-    );
+    let here = disks
+        .iter()
+        .map(|(id, _)| id)
+        .filter(|&id| disks.presence(id) == Presence::Here && !disks.is_bucket(id))
+        .collect::<Vec<_>>();
     let disk = here[getrandom::u64().ok()?.checked_rem(here.len() as u64)? as usize];
     let before = context.upkeep.load_of(disk).await?;
     let began = Instant::now();

@@ -32,13 +32,13 @@ async fn of_shard(context: &Context, shard: ShardId) -> Result<(), ClientError> 
         after = page.files.last().map_or(after, |last| InodeId(last.file));
         // Readers wait for these. One that its writer has marked too is restriped in a later round.
         let unchecked =
-            Vec::from_iter(page.files.extract_if(.., |marked| !marked.unchecked_areas.is_empty()));
+            page.files.extract_if(.., |marked| !marked.unchecked_areas.is_empty()).collect::<Vec<_>>();
         for marked in unchecked.iter().filter(|_| context.works()) {
             if let Err(error) = check::published(context, marked).await {
                 tracing::debug!(file = %InodeId(marked.file), %error, "a new file is not checked for its areas yet");
             }
         }
-        let marks = Vec::from_iter(page.files.iter().map(|marked| mark(context, marked)));
+        let marks = page.files.iter().map(|marked| mark(context, marked)).collect::<Vec<_>>();
         let marks: Vec<Mark> = stream::iter(marks).buffered(FILES_IN_FLIGHT).try_collect().await?;
         let worth = worth_restriping(&marks);
         // First, because the next round would take one of them for the last version of its file.

@@ -37,16 +37,17 @@ impl Round<'_> {
                 *self.full.lock() = full_classes(&self.context.disks());
                 look.listed += page.len() as u64;
                 let owned = page.iter().filter(|entry: &&Entry| !dead || entry.owned);
-                let directories = Vec::from_iter(
-                    owned.clone().map(|entry| entry.target).filter(|target| target.is_directory()),
-                );
-                let files = Vec::from_iter(
-                    owned
-                        .filter(|entry| {
-                            entry.target.is_file() && self.examines(entry, look.glance.as_ref(), &tiers)
-                        })
-                        .map(|entry| self.file(directory, entry, policies)),
-                );
+                let directories = owned
+                    .clone()
+                    .map(|entry| entry.target)
+                    .filter(|target| target.is_directory())
+                    .collect::<Vec<_>>();
+                let files = owned
+                    .filter(|entry| {
+                        entry.target.is_file() && self.examines(entry, look.glance.as_ref(), &tiers)
+                    })
+                    .map(|entry| self.file(directory, entry, policies))
+                    .collect::<Vec<_>>();
                 let anchors: Vec<_> =
                     stream::iter(files).buffer_unordered(FILES_IN_FLIGHT).try_collect().await?;
                 look.below.extend(directories.into_iter().chain(anchors.into_iter().flatten()));

@@ -236,13 +236,13 @@ mod tests {
             lock(4, u64::MAX, Some(false)),
         ];
         let asked = questions(&pb::Write { ops: ops.clone(), ..Default::default() });
-        let asked = Vec::from_iter(asked.iter().map(|question| (question.directory, question.until)));
+        let asked = asked.iter().map(|question| (question.directory, question.until)).collect::<Vec<_>>();
         assert_eq!(asked, [(1, 2 * ROUNDING_NS), (2, 0), (4, u64::MAX)]);
 
         let ops = ops.into_iter().map(|op| pb::ChosenOp { op: Some(op), ..Default::default() }).collect();
         let mut command = pb::ShardCommand { ops, ..Default::default() };
         refuse(&mut command, &[1, 3].map(|directory| (directory, ShardError::Malformed.bare())).into());
-        let refused = Vec::from_iter(command.ops.iter().map(|op| op.refused.is_some()));
+        let refused = command.ops.iter().map(|op| op.refused.is_some()).collect::<Vec<_>>();
         assert_eq!(refused, [true, true, false, false, false]);
     }
 

@@ -81,7 +81,7 @@ impl Context<'_, '_> {
         new: &pb::NewPieces,
     ) -> Result<BTreeMap<InodeId, u64>, Stop> {
         let receipts = new.receipts.iter().filter(|receipt| receipt.borrower == file.0);
-        let receipts = BTreeMap::from_iter(receipts.map(|receipt| (receipt.lender, receipt)));
+        let receipts = receipts.map(|receipt| (receipt.lender, receipt)).collect::<BTreeMap<_, _>>();
         let has_borrowed = row.lenders.len() > row.unused_lenders.len();
         let mut sizes = BTreeMap::new();
         for piece in new.pieces.iter().filter(|piece| piece.lender != 0) {

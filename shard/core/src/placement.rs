@@ -155,7 +155,7 @@ pub(crate) fn has_room(cluster: &Cluster, wanted: &Wanted<'_>) -> bool {
 
 /// Why there are not enough services, for people; `layout` is what the span is stored as.
 pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> String {
-    let services = Vec::from_iter(cluster.writable_in(wanted.pool));
+    let services = cluster.writable_in(wanted.pool).collect::<Vec<_>>();
     let needed = wanted.blocks;
     let class = match wanted.pool {
         Pool::Class(class) => class_name(class),

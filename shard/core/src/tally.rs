@@ -268,7 +268,7 @@ impl Context<'_, '_> {
     pub fn store_tallies(&mut self) -> Result<(), TableError> {
         let has_changed = |tally: &Tally| tally.counting.as_ref().is_some_and(Bytes::is_empty);
         let anchors = self.tallies.iter().filter(|(id, tally)| id.is_anchor() && has_changed(tally));
-        for anchor in Vec::from_iter(anchors.map(|(id, _)| *id)) {
+        for anchor in anchors.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.mark_links(anchor)?;
         }
         for (directory, tally) in std::mem::take(&mut self.tallies) {

@@ -67,7 +67,7 @@ pub(crate) fn is_closed(view: &dyn Table, rights: Rights<'_>, file: InodeId) -> 
     let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(file))?;
     let Some(row) = row.filter(|row| !row.unchecked_areas.is_empty()) else { return Ok(false) };
     let checked =
-        Vec::from_iter(row.areas.iter().copied().filter(|area| !row.unchecked_areas.contains(area)));
+        row.areas.iter().copied().filter(|area| !row.unchecked_areas.contains(area)).collect::<Vec<_>>();
     Ok(rights.covers(&row.areas) && !rights.covers(&checked))
 }
 

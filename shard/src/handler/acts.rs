@@ -140,7 +140,7 @@ fn policy(op: &pb::SetPolicy) -> String {
     let name = op.kind().as_str_name().trim_start_matches("POLICY_").to_ascii_lowercase();
     let Some(value) = &op.value else { return format!("{name}=unset") };
     let rules = value.span.iter().flat_map(|span| &span.rules).filter(|rule| rule.data > 0);
-    match Vec::from_iter(rules.map(|rule| format!("{}+{}", rule.data, rule.parity))).join(",") {
+    match rules.map(|rule| format!("{}+{}", rule.data, rule.parity)).collect::<Vec<_>>().join(",") {
         layouts if layouts.is_empty() => name,
         layouts => format!("{name}={layouts}"),
     }
@@ -153,7 +153,7 @@ fn limits(quota: pb::Quota) -> String {
         quota.history_bytes.map(|bytes| format!("{} of history", size(bytes))),
         quota.parity_min.map(|parity| format!("a parity of at least {parity}")),
     ];
-    match Vec::from_iter(limits.into_iter().flatten()).join(", ") {
+    match limits.into_iter().flatten().collect::<Vec<_>>().join(", ") {
         limits if limits.is_empty() => ", removed".to_owned(),
         limits => format!(" to {limits}"),
     }
@@ -197,7 +197,8 @@ mod tests {
         let result = |result| pb::WriteResult { result: Some(result), ..Default::default() };
         let results = [purged.clone(), purged.clone(), refused, purged].map(result).into();
         let notes = done(acts(&pb::Write { ops, ..Default::default() }), &pb::WriteReply { results });
-        let notes = Vec::from_iter(notes.into_iter().map(|note| (note.directory, note.name, note.purged)));
+        let notes =
+            notes.into_iter().map(|note| (note.directory, note.name, note.purged)).collect::<Vec<_>>();
         assert_eq!(notes, [(1, Bytes::new(), 2), (2, Bytes::from("b"), 1)]);
     }
 }

@@ -35,7 +35,7 @@ impl Handler {
             return Ok(RefusedRenames::new());
         }
         // `prepare` refuses longer requests.
-        let renames = Vec::from_iter(write.ops.iter().take(BATCH_OPS_MAX).flat_map(object_lock::renames));
+        let renames = write.ops.iter().take(BATCH_OPS_MAX).flat_map(object_lock::renames).collect::<Vec<_>>();
         if renames.is_empty() {
             return Ok(RefusedRenames::new());
         }

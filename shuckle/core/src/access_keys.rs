@@ -243,7 +243,10 @@ mod tests {
             assert_eq!(code(&get(&table, IDS[0], wrong)), RegistryError::Unauthorized.code());
         }
         apply(&mut table, 8, Command::RemoveUser(pb::RemoveUser { name: "ann".to_owned() }));
-        assert_eq!(Vec::from_iter(schema::access_keys(&table).unwrap().iter().map(|key| &key.id)), [IDS[1]]);
+        assert_eq!(
+            schema::access_keys(&table).unwrap().iter().map(|key| &key.id).collect::<Vec<_>>(),
+            [IDS[1]]
+        );
     }
 
     /// People keep secrets for years.

@@ -189,7 +189,7 @@ mod tests {
         let mut health = Health::new(Time(0), Duration::ZERO);
         let digest = |table: &MemoryTable| read_rows(table, &pb::ReadRegistry::default()).unwrap().digest;
         let uses = |health: &Health, table: &MemoryTable| {
-            Vec::from_iter(health.list_users(table).unwrap().users.iter().map(|user| user.used_at))
+            health.list_users(table).unwrap().users.iter().map(|user| user.used_at).collect::<Vec<_>>()
         };
         let before = digest(&table);
         health.note_use("ann", Time(7));

@@ -111,7 +111,7 @@ pub fn managed_grants(mut all: pb::Grants, caller: &Caller, areas: &BTreeMap<u64
         let listed = areas.get(&area.directory).map_or(&[][..], Vec::as_slice);
         caller.role_in(listed).max(caller.role_in(&[area.number])) >= Role::Admin
     });
-    let managed = BTreeSet::from_iter(all.areas.iter().map(|area| area.number));
+    let managed = all.areas.iter().map(|area| area.number).collect::<BTreeSet<_>>();
     all.grants.retain(|held| held.grant.is_some_and(|grant| managed.contains(&grant.area)));
     if all.grants.is_empty() {
         all.set_role(pb::UserRole::Unspecified);

@@ -50,7 +50,7 @@ pub(crate) fn is_plausible(leap: i64) -> bool {
 
 /// Of two in the middle, the greater one.
 fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
-    let mut values = Vec::from_iter(values);
+    let mut values = values.collect::<Vec<_>>();
     values.sort_unstable();
     values.get(values.len() / 2).copied()
 }
@@ -106,7 +106,7 @@ impl Health {
         now: Time,
     ) -> Result<Option<pb::FollowClock>, TableError> {
         let settled = self.settled_leap(now);
-        let clocks = Vec::from_iter(self.heard_stores(now).filter_map(|store| store.clock));
+        let clocks = self.heard_stores(now).filter_map(|store| store.clock).collect::<Vec<_>>();
         let sure = |clock: &pb::ClockReport| {
             clock.wall.saturating_sub_signed(clock.leap_ns).saturating_sub(clock.gap_ns)
         };
@@ -158,8 +158,8 @@ impl Health {
 
     /// 0 unless most stores have seen a leap.
     fn leap_seconds(&self, now: Time) -> i64 {
-        let all = Vec::from_iter(self.heard_stores(now).filter_map(|store| store.clock));
-        let leaps = Vec::from_iter(all.iter().map(|clock| clock.leap_ns).filter(|&leap| leap != 0));
+        let all = self.heard_stores(now).filter_map(|store| store.clock).collect::<Vec<_>>();
+        let leaps = all.iter().map(|clock| clock.leap_ns).filter(|&leap| leap != 0).collect::<Vec<_>>();
         let are_most = 2 * leaps.len() > all.len();
         median(leaps.into_iter()).filter(|_| are_most).map_or(0, rounded_seconds)
     }
@@ -168,7 +168,7 @@ impl Health {
     fn common_wall(&self, now: Time) -> Result<Time, pb::Error> {
         let wall =
             |store: &StoreHealth| Some(Time(store.clock?.wall).saturating_add(now.since(store.last_seen)));
-        let walls = Vec::from_iter(self.heard_stores(now).filter_map(wall));
+        let walls = self.heard_stores(now).filter_map(wall).collect::<Vec<_>>();
         let middle =
             median(walls.iter().copied()).ok_or_else(|| RegistryError::Busy.with("no host has reported"))?;
         let agree = walls.iter().filter(|wall| Duration::from_nanos(wall.0.abs_diff(middle.0)) <= STEP_MAX);

@@ -22,15 +22,15 @@ const SLOW_MICROS_MIN: u32 = 20_000;
 
 /// Gives the disks of a map their drives, and those of `eggsctl up` their failure domains. `stored` has the last known device of each.
 pub fn arrange(disks: &mut [pb::BlockServiceInfo], stored: &BTreeMap<u64, u64>) {
-    let mut disks = Vec::from_iter(disks.iter_mut().filter(|disk| !flags::is_bucket(disk.flags)));
+    let mut disks = disks.iter_mut().filter(|disk| !flags::is_bucket(disk.flags)).collect::<Vec<_>>();
     // The oldest disk stands for its drive, so that a new one changes nothing for the others.
     disks.sort_unstable_by_key(|disk| (disk.registered_at, disk.id));
     let device = |disk: &pb::BlockServiceInfo| {
         stored.get(&disk.id).copied().into_iter().chain([disk.device]).find(|&device| device != 0)
     };
     let in_use = || disks.iter().map(|disk| &**disk).filter(|disk| !is_gone(disk));
-    let has_hosts = BTreeSet::from_iter(in_use().map(away::host)).len() > 1;
-    let has_devices = BTreeSet::from_iter(in_use().filter_map(device)).len() > 1;
+    let has_hosts = in_use().map(away::host).collect::<BTreeSet<_>>().len() > 1;
+    let has_devices = in_use().filter_map(device).collect::<BTreeSet<_>>().len() > 1;
 
     let mut oldest = BTreeMap::new();
     for disk in disks {
@@ -72,7 +72,7 @@ pub(crate) fn divide_shared_space(disks: &mut [pb::BlockServiceInfo], pool_of: i
     pools.remove(&0);
     for disks in pools.into_values() {
         let processes =
-            BTreeSet::from_iter(disks.iter().map(|disk| (&disk.host, &disk.address))).len() as u64;
+            disks.iter().map(|disk| (&disk.host, &disk.address)).collect::<BTreeSet<_>>().len() as u64;
         for disk in disks {
             disk.capacity_bytes /= processes;
             disk.available_bytes /= processes;
@@ -89,7 +89,7 @@ pub(crate) fn mark_slow(disks: &mut [pb::BlockServiceInfo]) {
         *micros = disk.write_micros.min(*micros);
     }
     for (class, devices) in classes {
-        let mut all = Vec::from_iter(devices.values().copied());
+        let mut all = devices.values().copied().collect::<Vec<_>>();
         all.sort_unstable();
         let limit = all[(all.len() - 1) / 2].saturating_mul(SLOW_FACTOR).max(SLOW_MICROS_MIN);
         for disk in disks.iter_mut().filter(|disk| disk.storage_class == class) {

@@ -216,7 +216,7 @@ pub(crate) fn list(view: &dyn Table, op: &pb::ListGrants) -> Result<Reply, Stop>
         }
     };
     let of_groups = groups.into_iter().map(|group| (format!("{GROUP_PREFIX}{}", group.name), group.grants));
-    let all = Vec::from_iter(users.into_iter().map(|(name, user)| (name, user.grants)).chain(of_groups));
+    let all = users.into_iter().map(|(name, user)| (name, user.grants)).chain(of_groups).collect::<Vec<_>>();
     let all = described(view, all.iter().map(|(name, grants)| (&name[..], &grants[..])))?;
     Ok(Reply::Grants(pb::Grants { role: role.into(), ..all }))
 }
@@ -321,7 +321,7 @@ pub(crate) mod tests {
         assert_eq!(states(&table), [(1, Clearing), (2, Marking)]);
         finish(&mut table, 1, Clearing);
         assert_eq!(states(&table), [(2, Marking)]);
-        assert_eq!(Vec::from_iter(pass(&table, "ann").grants.iter().map(|grant| grant.area)), [0, 2]);
+        assert_eq!(pass(&table, "ann").grants.iter().map(|grant| grant.area).collect::<Vec<_>>(), [0, 2]);
         assert_eq!(schema::meta(&table).unwrap().unwrap().grants, 2);
     }
 

@@ -56,7 +56,7 @@ fn lack_of_room(view: &dyn Table, directory: u64, time: Time) -> Result<Option<p
     // The row of an expired snapshot stays until the next snapshot is made.
     pins.retain(|pin| !is_over(pin, time));
     let own = pins.iter().filter(|pin| pin.listed_at() == directory).count();
-    let instants = BTreeSet::from_iter(pins.iter().map(|pin| pin.instant)).len();
+    let instants = pins.iter().map(|pin| pin.instant).collect::<BTreeSet<_>>().len();
     let bytes: usize = pins.iter().map(Message::encoded_len).sum();
     let is_full = own >= SNAPSHOTS_OF_DIRECTORY_MAX
         || pins.len() >= SNAPSHOTS_MAX / 2
@@ -289,7 +289,7 @@ mod tests {
         };
         health.request(&table, &report(1, 7), Time(9)).unwrap();
         health.limited_request(&table, &report(4096, 8), &ann, Time(9), Time(9)).unwrap();
-        let files = Vec::from_iter(health.reported(BlockServiceId(1)).map(|(_, reported)| reported.file));
+        let files = health.reported(BlockServiceId(1)).map(|(_, reported)| reported.file).collect::<Vec<_>>();
         assert_eq!((files[0], files.len()), (7, REPORTED_PER_SERVICE_MAX / 4));
     }
 
@@ -314,13 +314,13 @@ mod tests {
         let rights = |name| {
             let caller = pass(&table, name).caller();
             let allowed = |op: &dyn Fn(u64) -> Op| {
-                Vec::from_iter(
-                    (0..6).filter(|&n| refusal(&table, &op(n), &caller, Time(9)).unwrap().is_none()),
-                )
+                (0..6)
+                    .filter(|&n| refusal(&table, &op(n), &caller, Time(9)).unwrap().is_none())
+                    .collect::<Vec<_>>()
             };
             let all = pb::ListPinsReply { pins: (0..6).map(pin).collect(), ..Default::default() };
             let seen = snapshots(&table, all, &caller).unwrap().pins;
-            [Vec::from_iter((0..6).filter(|&n| seen.contains(&pin(n)))), allowed(&put), allowed(&delete)]
+            [(0..6).filter(|&n| seen.contains(&pin(n))).collect::<Vec<_>>(), allowed(&put), allowed(&delete)]
         };
         assert_eq!(rights("ann"), [vec![1, 2, 3], vec![2, 3], vec![3]]);
         assert_eq!(rights("bob"), [(0..6).collect(), (0..6).collect(), vec![4]]);

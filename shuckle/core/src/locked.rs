@@ -115,7 +115,7 @@ fn meta_with_locks(view: &dyn Table) -> Result<pb::RegistryMetaRow, Stop> {
 /// The answer to [`pb::CheckPurge`] while only files are locked, which shards check themselves. It says so, because ending a loan
 /// could destroy what a locked file borrows. Such an answer must have the instants of all snapshots.
 pub fn with_object_locks(entries: &[pb::DeadEntry], all: &pb::ListPinsReply, lock: String) -> pb::PurgeCheck {
-    let instants = BTreeSet::from_iter(all.pins.iter().map(|pin| pin.instant));
+    let instants = all.pins.iter().map(|pin| pin.instant).collect::<BTreeSet<_>>();
     pb::PurgeCheck { lock, pinned: Vec::from_iter(instants), ..without_locks(entries, all.purge_fence) }
 }
 

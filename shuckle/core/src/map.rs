@@ -54,7 +54,7 @@ impl Health {
         }
         let services = schema::block_services(view)?;
         unheard |= services.iter().any(|(id, _)| !self.services.contains_key(id));
-        let devices = BTreeMap::from_iter(services.iter().map(|(id, row)| (id.0, row.device)));
+        let devices = services.iter().map(|(id, row)| (id.0, row.device)).collect::<BTreeMap<_, _>>();
         let block_services = services.into_iter().map(|(id, row)| {
             let address = self.services.get(&id).map_or(&row.address, |heard| &heard.address);
             let host_seen = hosts.get(address.as_str()).copied().unwrap_or_default();

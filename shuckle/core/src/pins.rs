@@ -339,6 +339,6 @@ mod tests {
             );
         }
         let pins = schema::pins(&table).unwrap();
-        assert_eq!(Vec::from_iter(pins.into_iter().map(|pin| pin.name)), ["plain"]);
+        assert_eq!(pins.into_iter().map(|pin| pin.name).collect::<Vec<_>>(), ["plain"]);
     }
 }

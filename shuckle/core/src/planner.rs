@@ -400,7 +400,7 @@ impl Plan {
     }
 
     fn level_replicas(&mut self) {
-        let loads = Vec::from_iter(self.usable().into_iter().map(|id| self.load(id)));
+        let loads = self.usable().into_iter().map(|id| self.load(id)).collect::<Vec<_>>();
         let mean = loads.iter().sum::<usize>() / loads.len().max(1);
         let takers = loads.iter().filter(|&&load| load < mean).count();
         for _ in 0..CHANGES_AT_ONCE.min(MOVES_AT_ONCE * takers.max(1)) {

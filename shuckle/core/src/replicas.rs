@@ -27,7 +27,7 @@ impl Health {
         stores.retain(|(id, row)| self.alive(*id, now) && !row.draining);
         for kind in [StoreShuckle, StoreCrossdir, StoreShard] {
             let of_kind = stores.iter().filter(|(_, row)| row.kind() == kind);
-            let hosts = BTreeSet::from_iter(of_kind.map(|(_, row)| &row.host)).len() as u64;
+            let hosts = of_kind.map(|(_, row)| &row.host).collect::<BTreeSet<_>>().len() as u64;
             if is_raised && hosts < op.replicas.into() {
                 let message = format!(
                     "{} replicas need as many hosts, and the {} service runs on {}: add hosts with `eggsctl host invite`",

@@ -261,14 +261,14 @@ fn parity_of_new_spans(map: &pb::ClusterMapReply) -> u32 {
 /// How many of the hosts that serve a bucket can fail.
 fn spare_servers(bucket: &pb::BlockServiceInfo) -> u32 {
     let hosts = bucket.also_at.iter().chain([&bucket.address]).map(|at| eggs_proto::address::host(at));
-    if flags::readable(bucket.flags) { BTreeSet::from_iter(hosts).len() as u32 - 1 } else { 0 }
+    if flags::readable(bucket.flags) { hosts.collect::<BTreeSet<_>>().len() as u32 - 1 } else { 0 }
 }
 
 /// A shape with the parity that is left if the `missing` disks have as many of its blocks as they can.
 fn without(shape: &pb::Shape, missing: &[&pb::BlockServiceInfo]) -> pb::Shape {
     let missing = || missing.iter().filter(|disk| shape.pool().has(disk.storage_class));
     let domains: BTreeSet<&str> = missing().map(|disk| &disk.failure_domain[..]).collect();
-    let drives = BTreeSet::from_iter(missing().map(|disk| disk.drive()));
+    let drives = missing().map(|disk| disk.drive()).collect::<BTreeSet<_>>();
     let lost = blocks_on(shape, [domains.len(), drives.len(), missing().count()]);
     pb::Shape { parity: shape.parity.saturating_sub(lost), ..shape.clone() }
 }
@@ -286,7 +286,7 @@ fn fullest(shared: &[u32], places: usize) -> u32 {
 
 /// How many hosts or devices a group can lose. `voters`: how many of its living voters each has.
 fn spare_places(group: &pb::GroupPlace, voters: impl Iterator<Item = usize>) -> u32 {
-    let voters = Vec::from_iter(voters);
+    let voters = voters.collect::<Vec<_>>();
     let spare = voters.iter().sum::<usize>().saturating_sub(group.voters.len() / 2 + 1);
     (spare / voters.into_iter().max().unwrap_or(1)) as u32
 }

@@ -72,7 +72,7 @@ impl Health {
         self.settings_index.refresh(view)?;
         let SettingsIndex { areas, snapshots_until, links_until, exported, roots, changing, .. } =
             &self.settings_index;
-        let mounted = BTreeSet::from_iter(self.mounts.directories(now));
+        let mounted = self.mounts.directories(now).collect::<BTreeSet<_>>();
 
         let mut found = pb::FoundSettings::default();
         for &directory in &op.directories {
@@ -110,7 +110,7 @@ fn share_links(view: &dyn Table) -> Result<impl Iterator<Item = pb::ShareLink> +
 
 /// Binds all settings of some directories to their successors, at one instant.
 pub(crate) fn rebind(tx: &mut Tx<'_>, op: &pb::Successors) -> Result<(), TableError> {
-    let successors = BTreeMap::from_iter(op.successors.iter().map(|pair| (pair.old, pair.new)));
+    let successors = op.successors.iter().map(|pair| (pair.old, pair.new)).collect::<BTreeMap<_, _>>();
     Setting::ALL.into_iter().try_for_each(|setting| rebind_kind(tx, setting, &successors))
 }
 
@@ -118,7 +118,7 @@ fn rebind_kind(tx: &mut Tx<'_>, setting: Setting, successors: &BTreeMap<u64, u64
     match setting {
         Setting::Grants => {
             // A directory is the top of one area at most.
-            let mut tops = BTreeSet::from_iter(granted_areas(tx)?.map(|area| area.directory));
+            let mut tops = granted_areas(tx)?.map(|area| area.directory).collect::<BTreeSet<_>>();
             for area in granted_areas(tx)? {
                 let Some(&directory) = successors.get(&area.directory) else { continue };
                 if tops.insert(directory) {

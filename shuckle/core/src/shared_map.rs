@@ -278,7 +278,7 @@ mod tests {
             routes_only: false,
         };
         assert_eq!(
-            Vec::from_iter(map.answer(&op, Time(1)).block_services.into_iter().map(|disk| disk.key)),
+            map.answer(&op, Time(1)).block_services.into_iter().map(|disk| disk.key).collect::<Vec<_>>(),
             ["new"]
         );
     }

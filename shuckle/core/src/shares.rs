@@ -198,7 +198,7 @@ fn forecast_repairs(tasks: &mut [pb::JanitorTask]) {
             && bytes_left(task) > 0
             && (task.bytes_per_second > 0 || !is_in_trouble)
     };
-    let mut moving = Vec::from_iter(tasks.iter_mut().filter(is_moving));
+    let mut moving = tasks.iter_mut().filter(is_moving).collect::<Vec<_>>();
     let rate = moving.iter().map(|task| task.bytes_per_second).fold(0, u64::saturating_add);
     let mut bytes = 0;
     for alike in moving.chunk_by_mut(|one, other| one.least_redundancy == other.least_redundancy) {
@@ -215,7 +215,7 @@ fn add_upkeep(
     chosen: &pb::RegisterJanitor,
     sharing: &[&pb::RegisterJanitor],
 ) {
-    let others = Vec::from_iter(sharing.iter().copied().filter(|report| report.boot != chosen.boot));
+    let others = sharing.iter().copied().filter(|report| report.boot != chosen.boot).collect::<Vec<_>>();
     if others.is_empty() {
         return;
     }
@@ -259,7 +259,7 @@ fn upkeep_state(parts: &[Part<'_>], is_paused: bool) -> String {
         return speakers.next().map(|part| part.task.state.clone()).unwrap_or_default();
     }
     let states = speakers.take(SPEAKERS_MAX).map(|part| format!("{}: {}", part.host, part.task.state));
-    Vec::from_iter(states).join("; ")
+    states.collect::<Vec<_>>().join("; ")
 }
 
 /// Why a janitor that is not chosen could not spread its share. A state with a count of spans is left from when it was chosen.

@@ -97,7 +97,7 @@ fn disks_that_are_equally_urgent_end_together() {
         vec![disk(1, 1, 300, 1), disk(2, 1, 100, 7), disk(3, 2, 500, 2), disk(4, 2, 100, 0), without_room];
     let tasks = heard([janitor("a", tasks.clone()), janitor("b", tasks)]).info(NOW).unwrap().tasks;
     let left = tasks.iter().map(|task| crate::repairs::left(task).map(|left| left.as_secs()));
-    assert_eq!(Vec::from_iter(left), [Some(40), Some(40), Some(100), None, None]);
+    assert_eq!(left.collect::<Vec<_>>(), [Some(40), Some(40), Some(100), None, None]);
 }
 
 #[test]
@@ -168,9 +168,10 @@ fn with_upkeep(host: &str, tasks: Vec<pb::JanitorTask>) -> pb::RegisterJanitor {
 fn janitors_of_0_3_0_get_no_share_of_upkeep() {
     let shares = |reports: [pb::RegisterJanitor; 3]| {
         let members = heard(reports).info(NOW).unwrap().members;
-        Vec::from_iter(
-            members.iter().map(|member| member.upkeep_share.map(|share| (share.index, share.count))),
-        )
+        members
+            .iter()
+            .map(|member| member.upkeep_share.map(|share| (share.index, share.count)))
+            .collect::<Vec<_>>()
     };
     let (old, new) = (|host| janitor(host, vec![]), |host| with_upkeep(host, vec![]));
     assert_eq!(shares([new("a"), old("b"), new("c")]), [Some((0, 2)), None, Some((1, 2))]);

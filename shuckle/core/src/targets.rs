@@ -26,20 +26,23 @@ pub(crate) fn are_stored(view: &dyn Table) -> Result<bool, TableError> {
 fn stored_disks(view: &dyn Table) -> Result<Vec<pb::BlockServiceInfo>, TableError> {
     let mut rows = schema::block_services(view)?;
     rows.retain(|(_, row)| row.capacity_bytes > 0 && !is_bucket(row.storage_class, &row.path));
-    let mut disks = Vec::from_iter(rows.into_iter().map(|(id, row)| pb::BlockServiceInfo {
-        id: id.0,
-        storage_class: row.storage_class,
-        failure_domain: row.failure_domain,
-        address: row.address,
-        host: row.host,
-        flags: row.flags,
-        capacity_bytes: row.capacity_bytes,
-        blocks: row.blocks,
-        registered_at: row.registered_at,
-        device: row.device,
-        was_closed_before_upgrade: row.was_closed_before_upgrade,
-        ..Default::default()
-    }));
+    let mut disks = rows
+        .into_iter()
+        .map(|(id, row)| pb::BlockServiceInfo {
+            id: id.0,
+            storage_class: row.storage_class,
+            failure_domain: row.failure_domain,
+            address: row.address,
+            host: row.host,
+            flags: row.flags,
+            capacity_bytes: row.capacity_bytes,
+            blocks: row.blocks,
+            registered_at: row.registered_at,
+            device: row.device,
+            was_closed_before_upgrade: row.was_closed_before_upgrade,
+            ..Default::default()
+        })
+        .collect::<Vec<_>>();
     drives::arrange(&mut disks, &BTreeMap::new());
     Ok(disks)
 }

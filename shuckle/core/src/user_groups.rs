@@ -229,7 +229,7 @@ pub(crate) mod tests {
 
     /// `words` are the group, `+` or `-`, and users. `-` without users deletes the group. Returns the code of the error, or 0.
     fn group(table: &mut MemoryTable, words: &str) -> u32 {
-        let words = Vec::from_iter(words.split(' ').map(str::to_owned));
+        let words = words.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let mut op = pb::ChangeUserGroup { name: words[0].clone(), ..Default::default() };
         match words[1].as_str() {
             "+" => op.add = words[2..].to_vec(),

@@ -76,7 +76,7 @@ mod tests {
             assert_eq!(write().now_or_never(), None);
             assert!(join_all([write(), write()]).await.iter().all(Result::is_ok));
         }
-        let clocks = Vec::from_iter(clocks.try_iter());
+        let clocks = clocks.try_iter().collect::<Vec<_>>();
         assert_eq!(clocks.len(), 60);
         assert!(clocks.is_sorted_by(|before, after| before < after), "{clocks:?}");
     }

@@ -20,8 +20,8 @@ const SETS: [(&str, u32, u32, u32); 3] =
 
 pub fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let folder = setup.scratch.path().canonicalize()?;
-    let paths = Vec::from_iter((0..DISKS).map(|disk| folder.join(format!("disk{disk}"))));
-    let disks = Vec::from_iter(paths.iter().map(|path| SlowDisk::mount(path, 3 << 30)));
+    let paths = (0..DISKS).map(|disk| folder.join(format!("disk{disk}"))).collect::<Vec<_>>();
+    let disks = paths.iter().map(|path| SlowDisk::mount(path, 3 << 30)).collect::<Vec<_>>();
     let cluster = Cluster::start_up(&setup.eggsctl, &setup.scratch.fresh("cluster")?, 1, |up| {
         up.args(paths.iter().map(|path| format!("--disk={}:HDD", path.display())));
     })?;

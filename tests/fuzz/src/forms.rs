@@ -29,7 +29,7 @@ fn check_form(input: &[u8]) -> bool {
     let Some(line_bytes) = input.iter().position(|&byte| byte == b'\n') else { return false };
     let content_type = String::from_utf8_lossy(&input[..line_bytes]);
     let short = &input[line_bytes + 1..];
-    let parts = Vec::from_iter(short.splitn(LONGS_MAX + 1, |&byte| byte == LONG));
+    let parts = short.splitn(LONGS_MAX + 1, |&byte| byte == LONG).collect::<Vec<_>>();
     let body = parts.join(&[b'x'; LONG_BYTES][..]);
     let piece_bytes = 1 + usize::from(piece_bytes) + body.len() / PIECES_MAX;
 
@@ -88,7 +88,7 @@ fn check_fields(form: &Form) {
 fn encode(fields: &[(&str, &str)], file: &[u8]) -> Vec<u8> {
     let begin = |name: &str| format!("--b\r\nContent-Disposition: form-data; name=\"{name}\"");
     let fields =
-        String::from_iter(fields.iter().map(|(name, value)| format!("{}\r\n\r\n{value}\r\n", begin(name))));
+        fields.iter().map(|(name, value)| format!("{}\r\n\r\n{value}\r\n", begin(name))).collect::<String>();
     let before =
         format!("{fields}{}; filename=\"C:\\a.png\"\r\nContent-Type: image/png\r\n\r\n", begin("file"));
     let after = format!("\r\n{}\r\n\r\nGo\r\n--b--\r\n", begin("submit"));

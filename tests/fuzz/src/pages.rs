@@ -12,7 +12,7 @@ fn check(input: &[u8]) -> bool {
     let of_page = Rows::from_page(input).inspect(|rows| {
         assert_eq!((rows.bytes().len() as u32).to_le_bytes(), input[..4], "the page states another length");
     });
-    let found = Vec::from_iter(of_page.into_iter().chain(Rows::parse(input.to_vec())));
+    let found = of_page.into_iter().chain(Rows::parse(input.to_vec())).collect::<Vec<_>>();
     let is_valid = !found.is_empty();
     found.into_iter().for_each(check_rows);
     is_valid
@@ -26,7 +26,7 @@ fn check_rows(rows: Rows) {
     assert_eq!(Rows::from_page(&rows.to_page()).unwrap().bytes(), rows.bytes());
 
     // A leaf is in order. It must behave like a map, also for keys that it lacks: the values serve as those.
-    let mut model = BTreeMap::from_iter(rows.iter());
+    let mut model = rows.iter().collect::<BTreeMap<_, _>>();
     let mut leaf = Leaf { layout: Layout::default(), rows: Rows::default() };
     model.iter().for_each(|(key, value)| leaf.rows.push(key, value));
     for (key, other) in rows.iter().take(4) {

@@ -72,7 +72,7 @@ impl Up {
 /// When it has no such folder.
 pub fn default_disks(data: &Path) -> Vec<PathBuf> {
     let entries = data.join("disks").read_dir().expect("a folder of disks");
-    let mut disks = Vec::from_iter(entries.map(|entry| entry.expect("entry").path()));
+    let mut disks = entries.map(|entry| entry.expect("entry").path()).collect::<Vec<_>>();
     disks.sort();
     disks
 }

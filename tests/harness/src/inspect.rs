@@ -45,7 +45,9 @@ pub async fn until_propagated(client: &Client) {
 pub fn assert_totals_are_right(ctl: &Ctl) {
     let by_path = |command: &str| {
         let Value::Array(rows) = ctl.ok(command).json() else { panic!("no array") };
-        BTreeMap::from_iter(rows.into_iter().map(|row| (format!("{}{}", row["path"], row["path_hex"]), row)))
+        rows.into_iter()
+            .map(|row| (format!("{}{}", row["path"], row["path_hex"]), row))
+            .collect::<BTreeMap<_, _>>()
     };
     assert_eq!(by_path("du --json --exact /"), by_path("du --json --at now /"));
 }

@@ -162,7 +162,7 @@ impl Network {
             let words = format!(
                 "-n {name} qdisc replace dev {device} root tbf rate {mbit}mbit burst 70kb latency 30ms"
             );
-            tc(&Vec::from_iter(words.split(' '))).expect("a limit");
+            tc(&words.split(' ').collect::<Vec<_>>()).expect("a limit");
         }
     }
 

@@ -35,7 +35,7 @@ pub fn length_and_crc(bytes: &[u8]) -> (usize, u32) {
 /// When something cannot be read, or a name is not UTF-8.
 pub async fn read_trees(view: &View, tops: &[&str]) -> BTreeMap<String, Shown> {
     let mut found = BTreeMap::new();
-    let mut waiting = Vec::from_iter(tops.iter().map(|top| (*top).to_owned()));
+    let mut waiting = tops.iter().map(|top| (*top).to_owned()).collect::<Vec<_>>();
     while let Some(directory) = waiting.pop() {
         let listing = view.list(&directory, ListOptions::default()).await.expect("a directory");
         for entry in listing.all().await.expect("its entries") {

@@ -26,7 +26,10 @@ fn the_page_needs_nothing_from_elsewhere() {
             file.insert(found.body);
         }
     }
-    assert_eq!(Vec::from_iter(files.keys()), ["/", "/assets/app.css", "/assets/app.js", "/assets/egg.svg"]);
+    assert_eq!(
+        files.keys().collect::<Vec<_>>(),
+        ["/", "/assets/app.css", "/assets/app.js", "/assets/egg.svg"]
+    );
     for (name, text) in &files {
         // The name of a language is no address.
         let text = text.replace("http://www.w3.org/", "");

@@ -475,7 +475,8 @@ fn a_new_cluster_has_its_level_when_it_is_ready() {
     eggs_tests::runtime().block_on(async {
         let client = up.client().await;
         // A shard of level 0 refuses holds, even of a file that does not exist.
-        let files = Vec::from_iter(ShardId::all().map(|shard| InodeId::new(InodeType::File, shard, 1 << 39)));
+        let files =
+            ShardId::all().map(|shard| InodeId::new(InodeType::File, shard, 1 << 39)).collect::<Vec<_>>();
         client.hold_files(&files).await.unwrap();
     });
     up.stop();

@@ -17,7 +17,7 @@ fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
     let folder = scratch();
     let at = |name: &str| folder.path().join(name);
     let data = at("data");
-    let disks = Vec::from_iter((0..8).map(|number| data.join(format!("disks/{number:02}"))));
+    let disks = (0..8).map(|number| data.join(format!("disks/{number:02}"))).collect::<Vec<_>>();
     let up = Up::start(&data);
     until_hard_links_are_allowed(&up);
     let ctl = up.ctl().in_folder(folder.path());

@@ -352,7 +352,7 @@ impl fmt::Display for Totals {
             sum.repaired, sum.collected, sum.blocks_erased
         )?;
         for (topic, figures) in [("backups", &sum.backups), ("shared holds", &sum.shared_holds)] {
-            let figures = Vec::from_iter(figures.iter().map(|(kind, count)| format!("{count} {kind}")));
+            let figures = figures.iter().map(|(kind, count)| format!("{count} {kind}")).collect::<Vec<_>>();
             if !figures.is_empty() {
                 writeln!(f, "{topic}: {}", figures.join(", "))?;
             }

@@ -186,7 +186,7 @@ fn planted_bugs_are_caught() {
     let stale_reads = &[Bug::WriteSkipsRecall, Bug::NewLeaderForgetsReaders, Bug::GrantInFlight];
     let of_janitor = &[Bug::RefitErasesNew, Bug::ThinsInDoubt, Bug::GateForgetsGarbage];
     let always = early.chain(of_buckets).chain(stale_reads).chain(of_janitor);
-    let bugs = BTreeSet::from_iter(Bug::ALL.iter().step_by(stride).chain(always));
+    let bugs = Bug::ALL.iter().step_by(stride).chain(always).collect::<BTreeSet<_>>();
     on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}
         Ok(seed) => println!("{bug} is now caught by seed {seed}: record that in src/bug.rs"),

@@ -66,7 +66,7 @@ enum Scope {
 
 pub fn of(release: &str) -> Vec<Promise> {
     let all = |packages: &[&'static str], scope| {
-        Vec::from_iter(packages.iter().map(|&package| Promise { package, scope }))
+        packages.iter().map(|&package| Promise { package, scope }).collect::<Vec<_>>()
     };
     match release {
         "0.1.0" | "0.2.0" => {

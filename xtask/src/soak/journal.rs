@@ -102,7 +102,7 @@ impl Journal {
 
     pub fn state(&self, check: &Check) -> CheckState {
         let entries = self.entries.iter().filter(|entry| entry.check == *check);
-        let results = Vec::from_iter(entries.map(|entry| entry.has_passed));
+        let results = entries.map(|entry| entry.has_passed).collect::<Vec<_>>();
         match results.last() {
             None => CheckState::NotRun,
             Some(false) => CheckState::Failed,
@@ -129,7 +129,7 @@ impl Journal {
                 let _ = writeln!(text, "{label}: {}: {}", check.stage, check.name);
             }
         }
-        let commits = BTreeSet::from_iter(self.entries.iter().map(|entry| entry.commit.as_str()));
+        let commits = self.entries.iter().map(|entry| entry.commit.as_str()).collect::<BTreeSet<_>>();
         let _ = writeln!(text, "commits: {}", Vec::from_iter(commits).join(", "));
         text
     }

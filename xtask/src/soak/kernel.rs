@@ -63,7 +63,7 @@ fn script(command: &Command) -> String {
         inherited.chain(own).map(|(name, value)| format!("{}={}", name.display(), value.display()));
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let words = variables.chain(words.map(|word| word.display().to_string()));
-    let words = Vec::from_iter(words.map(|word| quoted(&word)));
+    let words = words.map(|word| quoted(&word)).collect::<Vec<_>>();
     format!("cd {} && exec /usr/bin/env {}\n", quoted(&root().display().to_string()), words.join(" "))
 }
 

@@ -135,7 +135,7 @@ pub fn targets(long: &LongTests) -> Vec<String> {
 /// Returns all jobs, in the order in which they run. `on_kernel` is the filter for the tests that run on Debian's kernel.
 pub fn jobs(suite: &Suite, long: &LongTests, on_kernel: &str) -> Result<Vec<Job>> {
     let tests = |stage, filter: &str, variables| {
-        let tests = Vec::from_iter(suite.list(filter)?.into_iter().map(|test| test.id));
+        let tests = suite.list(filter)?.into_iter().map(|test| test.id).collect::<Vec<_>>();
         ensure!(!tests.is_empty(), "no test matches {filter}");
         Ok(Job { stage, work: Work::Tests { tests, variables } })
     };

@@ -51,8 +51,8 @@ fn problems(all: &BTreeSet<TestId>, regular: &BTreeSet<TestId>, long: &LongTests
     for test in all.difference(regular).filter(|test| is_generated(test)) {
         problems.push(format!("{test} is long or ignored, but generated tests must run in every CI run"));
     }
-    let modules = BTreeSet::from_iter(all.iter().map(TestId::module));
-    let covered = BTreeSet::from_iter(regular.iter().map(TestId::module));
+    let modules = all.iter().map(TestId::module).collect::<BTreeSet<_>>();
+    let covered = regular.iter().map(TestId::module).collect::<BTreeSet<_>>();
     for module in modules.difference(&covered) {
         problems.push(format!("no test of {module} runs in every CI run"));
     }
@@ -73,7 +73,7 @@ mod tests {
         let id = |name: &str| TestId { program: "p".to_owned(), name: name.to_owned() };
         let names = ["a::one", "a::two", "a::b::one", "c::random_calls", "c::fixed_calls"];
         let regular = names.into_iter().filter(|name| !long.contains(name) && !ignored.contains(name));
-        let list = String::from_iter(long.iter().map(|name| format!("1 p {name}\n")));
+        let list = long.iter().map(|name| format!("1 p {name}\n")).collect::<String>();
         problems(&names.map(id).into(), &regular.map(id).collect(), &LongTests::parse(&list).unwrap())
     }
 

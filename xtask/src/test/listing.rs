@@ -87,7 +87,7 @@ pub fn parse(json: &str) -> Result<Vec<ListedTest>> {
 pub fn exactly<'a>(tests: impl IntoIterator<Item = &'a TestId>) -> String {
     let each =
         tests.into_iter().map(|test| format!(" | (binary_id(={}) & test(={}))", test.program, test.name));
-    format!("(none(){})", String::from_iter(each))
+    format!("(none(){})", each.collect::<String>())
 }
 
 #[cfg(test)]

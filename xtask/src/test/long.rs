@@ -23,7 +23,7 @@ impl LongTests {
     pub(super) fn parse(text: &str) -> Result<LongTests> {
         let mut tests = BTreeMap::new();
         for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            let words = Vec::from_iter(line.split_whitespace());
+            let words = line.split_whitespace().collect::<Vec<_>>();
             let [seconds, program, name] = words[..] else {
                 bail!("expected seconds, a program and a name: {line}");
             };
@@ -73,12 +73,12 @@ mod tests {
 
     #[test]
     fn every_test_is_in_one_group_and_the_groups_take_equally_long() {
-        let text = String::from_iter((1..=200).map(|seconds| format!("{seconds} program test{seconds}\n")));
+        let text = (1..=200).map(|seconds| format!("{seconds} program test{seconds}\n")).collect::<String>();
         let long = LongTests::parse(&text).unwrap();
         let groups = long.split(14);
-        let mut placed = Vec::from_iter(groups.iter().flatten().copied());
+        let mut placed = groups.iter().flatten().copied().collect::<Vec<_>>();
         placed.sort();
-        assert_eq!(placed, Vec::from_iter(long.tests()));
+        assert_eq!(placed, long.tests().collect::<Vec<_>>());
         for group in groups {
             let seconds: u32 = group.into_iter().map(|test| long.0[test]).sum();
             assert!(seconds.abs_diff(20_100 / 14) < 20, "{seconds}");

@@ -67,13 +67,13 @@ mod tests {
 
     #[test]
     fn commits_reach_every_slice_and_the_slices_have_every_test_once() {
-        let text = String::from_iter((0..100).map(|n| format!("{n} program test{n}\n")));
+        let text = (0..100).map(|n| format!("{n} program test{n}\n")).collect::<String>();
         let long = LongTests::parse(&text).unwrap();
         let slices =
-            Vec::from_iter((0..SLICES).map(|n| Slice::of_commit(&format!("{n:08x}abcdef")).unwrap()));
+            (0..SLICES).map(|n| Slice::of_commit(&format!("{n:08x}abcdef")).unwrap()).collect::<Vec<_>>();
         assert!(slices.contains(&Slice::UPGRADE));
         assert_eq!(Slice::UPGRADE.filter(&long), None);
-        let filters = String::from_iter(slices.iter().filter_map(|slice| slice.filter(&long)));
+        let filters = slices.iter().filter_map(|slice| slice.filter(&long)).collect::<String>();
         for test in long.tests() {
             assert_eq!(filters.matches(&format!("test(={})", test.name)).count(), 1, "{test}");
         }

@@ -285,7 +285,7 @@ mod tests {
         let by_runs = Sizes { runs_max: 1, ..Sizes::default() };
         for (log_from, expected) in [([2, 4], true), ([3, 4], false), ([0, 4], false), ([0, 0], false)] {
             let stored = log_from.map(|log_from| pb::BackupGroup { log_from, ..Default::default() });
-            let groups = BTreeMap::from_iter([GroupId(0), GroupId(1)].into_iter().zip(stored));
+            let groups = [GroupId(0), GroupId(1)].into_iter().zip(stored).collect::<BTreeMap<_, _>>();
             for sizes in [by_bytes, by_runs] {
                 assert_eq!(is_long(&log, &groups, sizes), expected, "{log_from:?}");
             }

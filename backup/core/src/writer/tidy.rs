@@ -64,7 +64,7 @@ impl<P: Place> Writer<P> {
     /// The numbers of the manifests that the place keeps now.
     pub(super) fn staying(&self, source: &impl Source) -> BTreeSet<u64> {
         let cuts =
-            Vec::from_iter(self.manifests.values().map(|manifest| (manifest.number, Time(manifest.cut))));
+            self.manifests.values().map(|manifest| (manifest.number, Time(manifest.cut))).collect::<Vec<_>>();
         let mut staying = self.plan.keep.staying(&cuts, source.now());
         // Even if it is damaged: the next manifest takes its number from it.
         staying.insert(self.draft.number - 1);

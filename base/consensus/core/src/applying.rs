@@ -215,7 +215,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         finished: Vec<FinishedJob<M::Effect>>,
         answers: &mut Vec<Answer<M::Effect>>,
     ) -> Result<(), GroupError> {
-        let groups = Vec::from_iter(finished.iter().map(|job| job.group));
+        let groups = finished.iter().map(|job| job.group).collect::<Vec<_>>();
         let mut commits = Vec::new();
         for FinishedJob { group, number, run } in finished {
             let Some(replica) = self.replicas.get_mut(&group) else { continue };

@@ -161,7 +161,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         if !std::mem::take(&mut self.held.has_changed) && self.held.readers.len() == readers {
             return;
         }
-        for id in Vec::from_iter(self.held.groups.keys().copied()) {
+        for id in self.held.groups.keys().copied().collect::<Vec<_>>() {
             self.release_log(id);
         }
         while let Some(id) = self.held.drop_slowest() {

@@ -102,14 +102,14 @@ impl Quotas {
         let by_registry = async { Ok(self.ask(&registry, op).await?.above) };
         let by_shards = async {
             tokio::time::sleep(REFRESH_MAX).await;
-            try_join_all(Vec::from_iter(directories.iter().map(|&directory| self.climb(directory)))).await
+            try_join_all(directories.iter().map(|&directory| self.climb(directory)).collect::<Vec<_>>()).await
         };
         let above = select_ok([by_registry.boxed(), by_shards.boxed()]).await?.0;
         // Otherwise a slow answer would be too old when it comes.
         let since = since.max(Time(self.clock.now().0.saturating_sub(half)));
         let mut places = self.places.lock();
         if places.len() >= REMEMBERED_MAX {
-            let mut ages = Vec::from_iter(places.values().map(|place| place.since));
+            let mut ages = places.values().map(|place| place.since).collect::<Vec<_>>();
             let median = *ages.select_nth_unstable(REMEMBERED_MAX / 2).1;
             places.retain(|_, place| place.since > median);
         }

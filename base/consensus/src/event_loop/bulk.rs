@@ -133,7 +133,7 @@ mod tests {
         }
         let take = |bulk: &mut Bulk<GroupId>| {
             let next = || bulk.next(|group| group == GroupId(2)).inspect(|&group| bulk.proposed(group));
-            Vec::from_iter(std::iter::from_fn(next).map(|group| group.0))
+            std::iter::from_fn(next).map(|group| group.0).collect::<Vec<_>>()
         };
         assert_eq!(take(&mut bulk), [1, 1, 1, 1, 3, 3, 3, 4]);
         bulk.answered(GroupId(1), now);

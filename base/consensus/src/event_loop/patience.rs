@@ -104,7 +104,7 @@ mod tests {
         let mut patience = Patience::new(runtime.handle().clone());
         let came = Instant::now();
         patience.note_mail(StoreId(7), came);
-        let passed = Vec::from_iter((1..=6).map(|tick| patience.lets_tick_pass(came + TICK * tick)));
+        let passed = (1..=6).map(|tick| patience.lets_tick_pass(came + TICK * tick)).collect::<Vec<_>>();
         assert_eq!(passed, [true, true, true, true, false, false]);
 
         // While the runtime keeps up, a dead peer holds no tick.

@@ -30,7 +30,7 @@ impl EventLoop {
     /// Returns whether there were any.
     pub(super) fn take_requests(&mut self) -> bool {
         let taken = self.requests.len().min(REQUESTS_PER_TURN);
-        let requests = Vec::from_iter(self.requests.drain(..taken));
+        let requests = self.requests.drain(..taken).collect::<Vec<_>>();
         self.take(requests);
         self.take_bulk() || taken > 0
     }

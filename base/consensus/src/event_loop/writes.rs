@@ -47,10 +47,16 @@ impl EventLoop {
         }
         let (clock, has_room) = (&self.shared.clock, self.has_room());
         let prepared = crew::map(groups.into_values().collect(), operations, |(view, writes)| {
-            Vec::from_iter(writes.into_iter().map(|Write { group, call, prepare, answer, is_bulk }| {
-                let waiting = Proposed { group, call, bytes: 0, answer, is_bulk };
-                (waiting, view.map_or(Prepared::NotLeader, |view| run(prepare, call, view, clock, has_room)))
-            }))
+            writes
+                .into_iter()
+                .map(|Write { group, call, prepare, answer, is_bulk }| {
+                    let waiting = Proposed { group, call, bytes: 0, answer, is_bulk };
+                    (
+                        waiting,
+                        view.map_or(Prepared::NotLeader, |view| run(prepare, call, view, clock, has_room)),
+                    )
+                })
+                .collect::<Vec<_>>()
         });
         prepared.into_iter().flatten().map(|(waiting, prepared)| self.follow_up(waiting, prepared)).sum()
     }

@@ -20,7 +20,7 @@ pub(super) fn entries(
     while next < high {
         let count = if entries.is_empty() { 1 } else { crew::threads() };
         let starts = (next..high).step_by(CROWD).take(count);
-        let ranges = Vec::from_iter(starts.map(|start| start..high.min(start + PART_ENTRIES)));
+        let ranges = starts.map(|start| start..high.min(start + PART_ENTRIES)).collect::<Vec<_>>();
         let parts =
             crew::share(ranges, |range| (range.end, log.entries(group, range.start, range.end, bytes_left)));
         for (end, part) in parts {
@@ -55,7 +55,7 @@ mod tests {
             Entry { index, term: 1, data: vec![1; length].into(), ..Entry::default() }
         };
         let (log, group) = (MemoryLog::default(), GroupId(1));
-        let all = Vec::from_iter((1..=1000).map(entry));
+        let all = (1..=1000).map(entry).collect::<Vec<_>>();
         log.write(vec![LogWrite { group, hard: None, entries: all.clone(), change: None }]).unwrap();
         for (low, high, max_bytes, last) in [
             (1, 1001, u64::MAX, 1000),

@@ -166,7 +166,7 @@ impl Kernel<'_> {
             return pool_name(OsStr::new(pool));
         }
         let pools =
-            Vec::from_iter(entries(&self.root.join("proc/spl/kstat/zfs")).filter(|pool| pool.is_dir()));
+            entries(&self.root.join("proc/spl/kstat/zfs")).filter(|pool| pool.is_dir()).collect::<Vec<_>>();
         match &pools[..] {
             [only] => pool_name(only.file_name().unwrap_or_default()),
             _ => "volumes of unknown pools".to_owned(),
@@ -185,8 +185,8 @@ fn storage(drive: String, file_system: &str, pool: &str) -> Storage {
 
 /// The name of a device that is made of these drives. Two such devices on the same drives get the same name.
 fn joined(drives: impl Iterator<Item = String>) -> Option<String> {
-    let drives = Vec::from_iter(drives);
-    let parts = BTreeSet::from_iter(drives.iter().flat_map(|drive| drive.split('+')));
+    let drives = drives.collect::<Vec<_>>();
+    let parts = drives.iter().flat_map(|drive| drive.split('+')).collect::<BTreeSet<_>>();
     (!parts.is_empty()).then(|| Vec::from_iter(parts).join("+"))
 }
 

@@ -50,7 +50,7 @@ impl Registry {
             let (answer, notes) = request.await;
             let notes =
                 notes.into_iter().map(|note| pb::NoteChange { user: user.clone(), is_by_grant, ..note });
-            let notes = Vec::from_iter(notes);
+            let notes = notes.collect::<Vec<_>>();
             let mut sending = pin!(timeout(TRY_MAX, registry.send_notes(notes)));
             let sent = timeout(WAIT_MAX, &mut sending).await;
             let _ = reply.send(answer);

@@ -73,10 +73,14 @@ pub(super) fn remember(map: &pb::ClusterMapReply) {
 fn registries(map: &pb::ClusterMapReply) -> Vec<String> {
     let place = map.groups.iter().find(|place| place.group == u32::from(GroupId::SHUCKLE.0));
     let is_voter = |store: &pb::StoreInfo| place.is_some_and(|place| place.voters.contains(&store.id));
-    let mut stores = Vec::from_iter(map.stores.iter().filter(|store| {
-        let is_gone = store.draining && !store.alive && !is_voter(store);
-        store.kind() == pb::StoreKind::StoreShuckle && !store.address.is_empty() && !is_gone
-    }));
+    let mut stores = map
+        .stores
+        .iter()
+        .filter(|store| {
+            let is_gone = store.draining && !store.alive && !is_voter(store);
+            store.kind() == pb::StoreKind::StoreShuckle && !store.address.is_empty() && !is_gone
+        })
+        .collect::<Vec<_>>();
     stores.sort_by_key(|store| (!is_voter(store), store.id));
     stores.iter().take(ADDRESSES_MAX).map(|store| store.address.clone()).collect()
 }
@@ -109,7 +113,8 @@ mod tests {
             draining,
             ..Default::default()
         };
-        let mut stores = Vec::from_iter((1..=4).map(|id| store(id, pb::StoreKind::StoreShuckle, id == 4)));
+        let mut stores =
+            (1..=4).map(|id| store(id, pb::StoreKind::StoreShuckle, id == 4)).collect::<Vec<_>>();
         stores.push(store(5, pb::StoreKind::StoreShard, false));
         let place =
             pb::GroupPlace { group: GroupId::SHUCKLE.0.into(), voters: vec![3], ..Default::default() };

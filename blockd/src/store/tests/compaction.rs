@@ -72,7 +72,7 @@ fn an_open_segment_is_compacted_when_half_is_dead_or_the_disk_is_idle() {
     let written = store.write_many(all.iter().map(|(id, bytes)| wanted(*id, bytes)).collect());
     assert!(written.iter().all(Result::is_ok));
     let mut erase = |count: usize| {
-        let ids = Vec::from_iter(all.drain(..count).map(|(id, _)| id));
+        let ids = all.drain(..count).map(|(id, _)| id).collect::<Vec<_>>();
         assert!(store.erase_many(&ids).iter().all(Result::is_ok));
     };
     let dead_after_maintenance = || {

@@ -21,7 +21,7 @@ impl Cut {
         let entered_at = places.entered_at(directory, self.top);
         let longest = now.0.saturating_sub(self.until.0);
         let shortened = rule.keep.iter().map(|said| Said { value: said.value.min(longest), ..*said });
-        let mut keep = Vec::from_iter(shortened);
+        let mut keep = shortened.collect::<Vec<_>>();
         if !entered_at.is_unset() {
             keep.extend(rule.keep.iter().map(|said| Said { left: said.left.min(entered_at), ..*said }));
         }

@@ -180,7 +180,7 @@ fn stronger(own: Policies, other: Policies) -> Policies {
 }
 
 fn with_parity_of(own: Policies, other: &Policies) -> Policies {
-    let sizes = BTreeSet::from_iter(span_rules(&own).chain(span_rules(other)).map(|rule| rule.max_size));
+    let sizes = span_rules(&own).chain(span_rules(other)).map(|rule| rule.max_size).collect::<BTreeSet<_>>();
     let mut rules = Vec::<SpanRule>::new();
     let mut is_changed = false;
     for max_size in sizes {
@@ -306,7 +306,7 @@ mod tests {
             (vec![Some(parity(1)), None], MIB, (3, CLASS_FLASH)),
             (vec![], MIB, (3, CLASS_FLASH)),
         ] {
-            let claims = Vec::from_iter(places.into_iter().flat_map(link));
+            let claims = places.into_iter().flat_map(link).collect::<Vec<_>>();
             let storage = back_on_disks(size, &claims, &parity(3), &[CLASS_HDD, CLASS_FLASH]);
             let Ok(Storage::Blocks { layout, storage_class }) = storage else { panic!("{storage:?}") };
             assert_eq!((layout.parity(), storage_class), expected, "{claims:?}");
@@ -315,7 +315,7 @@ mod tests {
 
     #[test]
     fn new_contents_get_the_most_parity_at_each_size() {
-        let many = |first: u32| spans(&Vec::from_iter((0..32).map(|n| (first + n * 8192, n % 2 * 2))));
+        let many = |first: u32| spans(&(0..32).map(|n| (first + n * 8192, n % 2 * 2)).collect::<Vec<_>>());
         let mixed = spans(&[(8192, 0), (2 * MIB, 3)]);
         let all = [parity(0), parity(1), mixed, policy::defaults(), many(8192), many(12_288)];
         let at = |policies: &Policies, size| Redundancy::default().by(policies, size).unwrap()[0].parity;

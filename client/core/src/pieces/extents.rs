@@ -122,7 +122,7 @@ pub struct SpanRead {
 /// The reads that bring the stored extents. Those that may share a cell are read together, so that it is fetched once.
 pub fn reads(extents: &[Extent]) -> Vec<SpanRead> {
     let mut stored =
-        Vec::from_iter(extents.iter().enumerate().filter_map(|(n, extent)| Some((n, extent.stored()?))));
+        extents.iter().enumerate().filter_map(|(n, extent)| Some((n, extent.stored()?))).collect::<Vec<_>>();
     stored.sort_by_key(|(_, next)| (next.file, next.span.offset, next.range.start));
     let mut reads: Vec<SpanRead> = Vec::new();
     for (index, next) in stored {

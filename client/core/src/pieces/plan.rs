@@ -225,7 +225,8 @@ impl Recipe {
                 break;
             };
             let is_lent = |piece: &Piece| piece.source == Source::Lender(lender) && piece.depth > 0;
-            let ranges = Vec::from_iter(pieces.iter().filter(|piece| is_lent(piece)).map(Piece::in_source));
+            let ranges =
+                pieces.iter().filter(|piece| is_lent(piece)).map(Piece::in_source).collect::<Vec<_>>();
             let known = catalog.file(lender, ranges.iter().map(|range| range.end).max().unwrap_or(0))?;
             if known.depth == 0 {
                 // It has been restriped.
@@ -247,7 +248,7 @@ impl Recipe {
                 break;
             }
             let merged = take_over(&pieces, is_lent, &known.pieces);
-            let mut lenders = Vec::from_iter(lent_bytes(&merged).into_iter().map(|(_, lender)| lender));
+            let mut lenders = lent_bytes(&merged).into_iter().map(|(_, lender)| lender).collect::<Vec<_>>();
             if lenders.len() > LENDERS_MAX / 2 {
                 break;
             }

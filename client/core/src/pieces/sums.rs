@@ -57,7 +57,7 @@ impl Catalog {
         };
         let (start, end) = (cell.before.length, cell.before.length + bytes.len() as u64);
         let pages = (start.div_ceil(PAGE_BYTES)..end.div_ceil(PAGE_BYTES)).map(|page| page * PAGE_BYTES);
-        let offsets = BTreeSet::from_iter(pages.chain(cell.cuts.iter().copied()));
+        let offsets = pages.chain(cell.cuts.iter().copied()).collect::<BTreeSet<_>>();
         self.added += offsets.len() * size_of::<Crc>();
         known.is_used = true;
         if known.pages.len() > CUTS_MAX {

@@ -151,11 +151,11 @@ impl Shards {
         let hole = |extent: &Extent| {
             Vec::from_iter(extent.stored().is_none().then(|| vec![0; extent.length() as usize].into()))
         };
-        let mut contents = Vec::from_iter(extents.iter().map(hole));
+        let mut contents = extents.iter().map(hole).collect::<Vec<_>>();
         for read in reads(&extents) {
             let Body::Inline(bytes) = &read.bytes.span.body else { unreachable!() };
             let bytes = &bytes[read.bytes.range.start as usize..read.bytes.range.end as usize];
-            read.distribute(&Vec::from_iter(bytes.chunks(7).map(Bytes::copy_from_slice)), &mut contents);
+            read.distribute(&bytes.chunks(7).map(Bytes::copy_from_slice).collect::<Vec<_>>(), &mut contents);
         }
         Ok(contents.concat().concat())
     }
@@ -236,7 +236,7 @@ proptest! {
         changes in prop::collection::vec((0..6u8, any::<u16>(), 0..30usize, 1..40usize, any::<u8>()), 1..80),
     ) {
         let (mut shards, mut catalog) = (Shards::default(), Catalog::default());
-        let first = Vec::from_iter((0..600u32).map(|n| (n * n / 7) as u8));
+        let first = (0..600u32).map(|n| (n * n / 7) as u8).collect::<Vec<_>>();
         let mut versions = vec![(shards.add(File::plain(inline(&first, 50))), first)];
         for (kind, at, removed, length, pick) in changes {
             let ((base, old), (other, others)) = (versions.last().unwrap(), &versions[usize::from(pick) % versions.len()]);

@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_line_of_appends_needs_no_request() {
-        let mut contents = Vec::from_iter((0..150_000_u32).map(|n| (n % 251) as u8));
+        let mut contents = (0..150_000_u32).map(|n| (n % 251) as u8).collect::<Vec<_>>();
         let mut catalog = Catalog::default();
         assert!(catalog.add_written((file(1), Crc::of(&contents)), &contents.clone().into(), None, rules()));
         assert_eq!(catalog.sum(file(1), 70_001).unwrap(), Crc::of(&contents[..70_001]));

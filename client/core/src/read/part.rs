@@ -96,7 +96,7 @@ impl CellPart {
         let needed = if layout.is_mirrored() { 1 } else { layout.data() + 1 };
         let others = blocks.iter().enumerate().filter(|&(index, _)| index != self.fetch.index);
         let good = others.filter(|(_, block)| standing(block.service) == Standing::Good);
-        let parts = Vec::from_iter(good.take(needed).map(|(index, block)| self.in_block(index, block)));
+        let parts = good.take(needed).map(|(index, block)| self.in_block(index, block)).collect::<Vec<_>>();
         (parts.len() == needed).then_some(Substitutes { parts, layout: *layout, index: self.fetch.index })
     }
 
@@ -132,7 +132,7 @@ impl Substitutes {
             return Some(spare.clone());
         }
         let indexes = self.parts.iter().map(|part| part.fetch.index);
-        let there = Vec::from_iter(indexes.zip(needed.iter().map(|bytes| &bytes[..])));
+        let there = indexes.zip(needed.iter().map(|bytes| &bytes[..])).collect::<Vec<_>>();
         let code = Code::new(self.layout.data(), self.layout.parity()).ok()?;
         let rebuilt = code.rebuild(&there, &[self.index, self.parts.last()?.fetch.index]).ok()?;
         let [wanted, check] = <[Vec<u8>; 2]>::try_from(rebuilt).ok()?;

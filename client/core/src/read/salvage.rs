@@ -145,7 +145,7 @@ impl<'a> DamagedStripe<'a> {
             return intact.next().map(|(_, copy)| copy.clone());
         }
         let sources =
-            Vec::from_iter(intact.take(self.layout.data()).map(|(index, bytes)| (index, &bytes[..])));
+            intact.take(self.layout.data()).map(|(index, bytes)| (index, &bytes[..])).collect::<Vec<_>>();
         if sources.len() < self.layout.data() {
             return None;
         }

@@ -333,7 +333,8 @@ fn a_part_follows_from_parts_of_other_cells_that_agree() {
             for part in CellPart::plan(&disk.span, at..at + 100, |_| Standing::Good, 1).unwrap() {
                 let substitutes = part.substitutes(&disk.span, |_| Standing::Good).unwrap();
                 assert!(substitutes.parts.iter().all(|other| other.fetch.index != part.fetch.index));
-                let fetched = Vec::from_iter(substitutes.parts.iter().map(|other| disk.fetch(&other.fetch)));
+                let fetched =
+                    substitutes.parts.iter().map(|other| disk.fetch(&other.fetch)).collect::<Vec<_>>();
                 assert_eq!(fetched.concat().len(), count * part.fetch.length as usize);
                 assert_eq!(substitutes.combine(&fetched), Some(disk.fetch(&part.fetch)));
                 assert_eq!(substitutes.combine(&fetched[1..]), None);

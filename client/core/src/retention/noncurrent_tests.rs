@@ -50,7 +50,7 @@ fn root() -> DirectoryPlaces {
 
 fn known(mut places: Vec<DirectoryPlaces>) -> Places {
     places.push(root());
-    let asked = Vec::from_iter(places.iter().map(|place| InodeId(place.directory)));
+    let asked = places.iter().map(|place| InodeId(place.directory)).collect::<Vec<_>>();
     let mut known = Places::default();
     known.learn(&asked, places);
     known

@@ -71,7 +71,7 @@ impl Reader {
     /// `name` is the first name of the key.
     pub fn new(place: Place, name: Bytes, now: Time) -> Reader {
         let second = other_of_key(&name).map(Bytes::from);
-        let mut names = Vec::from_iter(second.into_iter().chain([name]));
+        let mut names = second.into_iter().chain([name]).collect::<Vec<_>>();
         names.sort();
         let mut reader = Reader {
             phase: if place.living.is_some() { Phase::Living } else { Phase::Streaming },
@@ -284,7 +284,7 @@ impl Reader {
     pub(super) fn free_name(&self, unlinked: Option<&pb::VersionEntry>) -> Option<Bytes> {
         let staying =
             self.living.iter().filter(|entry| unlinked.is_none_or(|unlinked| unlinked.name != entry.name));
-        match Vec::from_iter(staying)[..] {
+        match staying.collect::<Vec<_>>()[..] {
             [] => self.names.first().cloned(),
             [entry] if InodeId(entry.target).is_directory() => {
                 self.names.get(1).filter(|second| **second != entry.name).cloned()
@@ -340,7 +340,7 @@ impl Reader {
             if self.push_next() {
                 continue;
             }
-            let requests = Vec::from_iter(self.sources.iter().filter_map(Source::request));
+            let requests = self.sources.iter().filter_map(Source::request).collect::<Vec<_>>();
             if !requests.is_empty() {
                 return Step::Read(requests);
             }

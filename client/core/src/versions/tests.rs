@@ -178,7 +178,7 @@ impl Store {
         let is_wanted = |it: &pb::Entry| {
             if op.dead { (1..op.after_died_at).contains(&it.died_at) } else { it.died_at == 0 }
         };
-        let mut entries = Vec::from_iter(here.map(|(_, entry)| entry.clone()).filter(is_wanted));
+        let mut entries = here.map(|(_, entry)| entry.clone()).filter(is_wanted).collect::<Vec<_>>();
         entries.sort_by_key(|entry| (entry.name.clone(), Reverse(entry.died_at)));
         // Shards may answer with shorter pages.
         let limit = 2 + self.requests % 3;
@@ -315,7 +315,7 @@ impl Model {
 
 fn compare(store: &mut Store, model: &Model, seed: u64) {
     let versions = store.read(store.reader());
-    let found = Vec::from_iter(versions.iter().map(|it| (it.id, it.kind, InodeId(it.entry.target))));
+    let found = versions.iter().map(|it| (it.id, it.kind, InodeId(it.entry.target))).collect::<Vec<_>>();
     assert_eq!(found, model.shown(), "seed {seed}");
     assert!(versions.iter().enumerate().all(|(n, it)| it.is_latest == (n == 0)), "seed {seed}");
     let at_once = versions_of(store.place.versioned.as_ref(), Time(store.now), store.entries.clone());
@@ -342,7 +342,7 @@ fn run(seed: u64) {
     let mut store = Store::default();
     let mut model = Model::default();
     for _ in 0..80 {
-        let ids = Vec::from_iter(model.shown().iter().map(|version| version.0));
+        let ids = model.shown().iter().map(|version| version.0).collect::<Vec<_>>();
         let chosen = if below(2) == 0 { 0 } else { below(ids.len().max(1)) };
         let older = ids.get(chosen + 1..).unwrap_or_default();
         match below(16) {
@@ -385,7 +385,7 @@ fn a_key_has_the_versions_of_a_plain_stack() {
 fn with_versions(count: usize) -> (Store, Vec<VersionId>) {
     let mut store = Store::default();
     store.switch();
-    let mut ids = Vec::from_iter((0..count).map(|_| VersionId::Inode(store.put())));
+    let mut ids = (0..count).map(|_| VersionId::Inode(store.put())).collect::<Vec<_>>();
     ids.reverse();
     (store, ids)
 }

@@ -61,7 +61,7 @@ impl Export {
             ExportCommand::Ls(json) => {
                 let exports = exports(context.client().await?).await?;
                 return match json.json {
-                    true => out.json(&Value::from_iter(exports.iter().map(document))),
+                    true => out.json(&exports.iter().map(document).collect::<Value>()),
                     false if exports.is_empty() => out.line("there are no exports"),
                     false => {
                         let header = ["PATH", "BUCKET", "COMPLETE UP TO", "PROBLEM"];

@@ -39,7 +39,7 @@ impl Grants {
         };
         let grants = DirectoryPaths::new(client).of_grants(grants).await?;
         if self.json.json {
-            context.out.json(&Value::from_iter(grants.iter().map(document)))
+            context.out.json(&grants.iter().map(document).collect::<Value>())
         } else if grants.is_empty() {
             context.out.line("no grants")
         } else {

@@ -100,7 +100,7 @@ fn names(users: &[String]) -> Vec<&str> {
 fn print(context: &Context, json: &JsonFlag, groups: Vec<UserGroup>) -> Outcome {
     if json.json {
         let document = |group: &UserGroup| json!({ "name": group.name, "members": group.members });
-        context.out.json(&Value::from_iter(groups.iter().map(document)))
+        context.out.json(&groups.iter().map(document).collect::<Value>())
     } else if groups.is_empty() {
         context.out.line("no groups")
     } else {

@@ -205,8 +205,8 @@ fn document(path: &ClusterPath, found: &DirectoryPolicies, former: &[FormerPolic
     let document = json!({
         "own": policy::json(&found.own),
         "effective": policy::json(&found.effective),
-        "text": Value::from_iter(policy::texts(&found.effective)),
-        "still_holds": Value::from_iter(former),
+        "text": policy::texts(&found.effective).collect::<Value>(),
+        "still_holds": former.collect::<Value>(),
     });
     with_path(path.as_bytes(), document)
 }

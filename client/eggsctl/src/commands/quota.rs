@@ -293,7 +293,7 @@ async fn get(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
 
 async fn list(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
     let quotas = context.trees().await?.quotas(path).await?;
-    let rows = Vec::from_iter(quotas.into_iter().map(|(path, usage)| (path.to_bytes(), usage)));
+    let rows = quotas.into_iter().map(|(path, usage)| (path.to_bytes(), usage)).collect::<Vec<_>>();
     if json {
         rows.iter().try_for_each(|row| context.out.json_row(&json_quota(row)))?;
         return context.out.json_end();

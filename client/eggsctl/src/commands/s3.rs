@@ -251,7 +251,7 @@ impl KeyList {
         let keys = DirectoryPaths::new(client).of_keys(keys).await?;
         if self.json.json {
             let documents = keys.iter().map(|(key, is_found)| document(key, *is_found));
-            return context.out.json(&Value::from_iter(documents));
+            return context.out.json(&documents.collect::<Value>());
         }
         if keys.is_empty() {
             return context.out.line("no access keys");

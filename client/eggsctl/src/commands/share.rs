@@ -163,7 +163,7 @@ async fn list(context: &Context, client: &Client, json: JsonFlag) -> Outcome {
     let links = DirectoryPaths::new(client).of_share_links(client.share_links().await?).await?;
     if json.json {
         let documents = links.iter().map(|(link, is_found)| document(link, *is_found));
-        return context.out.json(&Value::from_iter(documents));
+        return context.out.json(&documents.collect::<Value>());
     }
     if links.is_empty() {
         return context.out.line("no links");

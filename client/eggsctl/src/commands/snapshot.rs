@@ -223,7 +223,7 @@ impl SnapshotList {
         let all = context.trees().await?.listed_snapshots(self.path.as_ref()).await?;
         if self.json.json {
             let rows = all.iter().map(|listed| JsonSnapshot::of(&listed.snapshot, listed.locked_until));
-            return context.out.json(&Vec::from_iter(rows));
+            return context.out.json(&rows.collect::<Vec<_>>());
         }
         if all.is_empty() {
             return context.out.line("no snapshots");

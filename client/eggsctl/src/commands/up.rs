@@ -546,7 +546,8 @@ mod tests {
         );
         let program = program();
         assert_eq!(text.contains("\n  build      for development"), cfg!(debug_assertions), "{text}");
-        let text = String::from_iter(text.split_inclusive('\n').filter(|line| !line.starts_with("  build ")));
+        let text =
+            text.split_inclusive('\n').filter(|line| !line.starts_with("  build ")).collect::<String>();
         assert_eq!(
             text,
             format!(

@@ -237,7 +237,7 @@ impl Why {
 
 fn of_span<'a>(told: &'a Explanation, span: &Span) -> impl Iterator<Item = &'a FetchTold> {
     // Spans of different lenders can have the same offset.
-    let blocks = Vec::from_iter(span.blocks.iter().flat_map(|all| &all.blocks).map(|block| block.block));
+    let blocks = span.blocks.iter().flat_map(|all| &all.blocks).map(|block| block.block).collect::<Vec<_>>();
     told.fetches.iter().filter(move |fetch| blocks.contains(&fetch.block.0))
 }
 

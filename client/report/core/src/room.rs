@@ -59,8 +59,12 @@ pub fn redundancy(map: &pb::ClusterMapReply) -> Option<String> {
         _ => format!("files survive the loss of {parity}, large ones as {}", layout_name(data, parity)),
     };
     let chosen = layouts.losses.map(|losses| format!(" (set-losses {losses})")).unwrap_or_default();
-    let devices =
-        BTreeSet::from_iter(map.block_services.iter().map(|disk| disk.device).filter(|&device| device != 0));
+    let devices = map
+        .block_services
+        .iter()
+        .map(|disk| disk.device)
+        .filter(|&device| device != 0)
+        .collect::<BTreeSet<_>>();
     let is_all_known = map.block_services.iter().all(|disk| disk.device != 0 || flags::is_bucket(disk.flags));
     let several = if devices.len() == 1 && is_all_known { "directories on one device" } else { "drives" };
     Some(format!("{}: by default, {stored}{chosen}", text::count(drives.into(), "drive", several)))

@@ -86,7 +86,7 @@ impl fmt::Display for Obstacle {
             Obstacle::Listening => f.write_str("the registry has not heard all hosts yet"),
             Obstacle::NotCreated => f.write_str("the cluster waits for its first hosts"),
             Obstacle::Replicas { groups, hosts } => {
-                let hosts = Vec::from_iter(hosts.iter().map(String::as_str)).join(", ");
+                let hosts = hosts.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
                 write!(f, "{} for replicas on {hosts}", count(*groups, "group waits", "groups wait"))
             }
             Obstacle::Cut { from, to } => write!(f, "{from} and {to} do not reach each other"),
@@ -138,7 +138,7 @@ pub fn cost_of_stopping(map: &pb::ClusterMapReply, host: &str) -> Option<String>
     if !disks.iter().any(|disk| flags::readable(disk.flags)) {
         return None;
     }
-    let domains = BTreeSet::from_iter(disks.iter().map(|disk| &disk.failure_domain));
+    let domains = disks.iter().map(|disk| &disk.failure_domain).collect::<BTreeSet<_>>();
     let is_needed = domains.len() > 1
         || safety.needed.iter().any(|(domain, _)| domains.contains(domain))
         || safety.spans.is_some_and(|spans| spans.without_parity > 0);

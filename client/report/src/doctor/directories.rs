@@ -57,7 +57,7 @@ impl PolicyDirectory {
 pub async fn search(client: &Client, root: &Policies) -> Vec<PolicyDirectory> {
     let enter = |place| async move {
         let below = directories_in(client, place).await;
-        Ok((Vec::from_iter(below.iter().filter(|place| place.has_own).cloned()), below))
+        Ok((below.iter().filter(|place| place.has_own).cloned().collect::<Vec<_>>(), below))
     };
     let (top, mut found) = (vec![PolicyDirectory::root(root)], Vec::new());
     let walk = walk_levels(top, DIRECTORIES_MAX, enter, |_, with_own| found.extend(with_own));

@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn silent_services_and_mixed_versions_are_found() {
         let kinds =
-            |probed: &Probed| Vec::from_iter(find(&map(), probed, &[]).iter().map(|found| found.kind));
+            |probed: &Probed| find(&map(), probed, &[]).iter().map(|found| found.kind).collect::<Vec<_>>();
         let mut probed = Probed::default();
         probed.versions.insert("a:5000".into(), "1".into());
         assert_eq!(kinds(&probed), [Kind::Open]);

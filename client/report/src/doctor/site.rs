@@ -67,7 +67,7 @@ impl Site {
         let is_bucket = |disk: &pb::BlockServiceInfo| {
             flags::is_bucket(disk.flags) && finding.disks.iter().any(|id| id.0 == disk.id)
         };
-        let ids = Vec::from_iter(finding.disks.iter().map(ToString::to_string)).join(" ");
+        let ids = finding.disks.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         // Two findings may advise this. With --host in place of the ids, the second run would remove the host's new disks.
         let rebuild = format!("  eggsctl disk remove --yes --wait {ids}\n  eggsctl disk forget {ids}");
         let are_disks_gone = !map.block_services.iter().any(|disk| flags::readable(disk.flags));

@@ -103,7 +103,7 @@ impl FileReader {
         let output = Arc::new(output);
         let mut stream = self.stream(sum.length).unsummed();
         while let Some(chunks) = stream.next_segment().await? {
-            let bytes = Vec::from_iter(chunks.into_iter().map(Chunk::into_bytes));
+            let bytes = chunks.into_iter().map(Chunk::into_bytes).collect::<Vec<_>>();
             let output = output.clone();
             let wrote = blocking(move || local_file::write_all(&output, &bytes, sum)).await?;
             sum = wrote.map_err(|error| self.on_output(error))?;

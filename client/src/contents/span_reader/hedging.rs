@@ -36,12 +36,14 @@ impl SpanReader {
         }
         let map = shared.map_at_hand();
         let good = blocks.iter().enumerate().filter(|(_, block)| standing(block.service) == Standing::Good);
-        let mut sources = Vec::from_iter(good.filter_map(|(index, block)| {
-            let peer = map.service(block.service)?;
-            let queued_bytes = peer.fetch_queue.lock().bytes();
-            let is_parity = index >= layout.data() && !layout.is_mirrored();
-            Some(Source { disk: block.service, host: &peer.address, queued_bytes, is_parity })
-        }));
+        let mut sources = good
+            .filter_map(|(index, block)| {
+                let peer = map.service(block.service)?;
+                let queued_bytes = peer.fetch_queue.lock().bytes();
+                let is_parity = index >= layout.data() && !layout.is_mirrored();
+                Some(Source { disk: block.service, host: &peer.address, queued_bytes, is_parity })
+            })
+            .collect::<Vec<_>>();
         if sources.iter().all(|source| source.host == sources[0].host) {
             return Vec::new();
         }
@@ -157,7 +159,7 @@ impl Watch<'_> {
 /// A client's own host may have half of the blocks, and says nothing of the network. So each other host counts once.
 fn one_for_each_host<'a>(own: &Fetching, others: impl Iterator<Item = &'a Arc<Fetching>>) -> Vec<Transfer> {
     let host = |fetching: &Fetching| fetching.peer().map(|peer| Arc::clone(&peer.address));
-    let mut hosts = BTreeMap::from_iter(others.map(|other| (host(other), other.transfer())));
+    let mut hosts = others.map(|other| (host(other), other.transfer())).collect::<BTreeMap<_, _>>();
     if hosts.len() > 1 {
         hosts.remove(&host(own));
     }

@@ -144,14 +144,15 @@ impl Stated {
     fn xattrs(&self, crc: u32) -> (Xattrs, bool) {
         let decoded =
             |(name, value): (&String, &String)| Some((name.clone(), BASE64.decode(value.as_bytes()).ok()?));
-        let mut stated = std::collections::BTreeMap::from_iter(self.extra.xattrs.iter().filter_map(decoded));
+        let mut stated =
+            self.extra.xattrs.iter().filter_map(decoded).collect::<std::collections::BTreeMap<_, _>>();
         let metadata = self.object.metadata.iter().filter(|(name, _)| self.is_of_user(name));
         stated.extend(metadata.map(|(name, value)| (format!("{USER}{name}"), value.clone().into_bytes())));
         let is_noted = self.extra.noted || !self.is_ours;
         stated.retain(|name, _| name != SOURCE_ETAG && !(is_noted && name == properties::NOTED));
         let count = stated.len();
         let mut xattrs =
-            Xattrs::from_iter(stated.into_iter().map(|(name, value)| (name.into(), value.into())));
+            stated.into_iter().map(|(name, value)| (name.into(), value.into())).collect::<Xattrs>();
         // The other half is for the record and the tags.
         let mut room = XATTR_BYTES_MAX / 2;
         xattrs.retain(|(name, value)| {

@@ -202,7 +202,7 @@ pub(super) fn with_second_names(mut names: BTreeSet<Bytes>) -> Option<SomeNames>
     if names.iter().any(|name| name.contains(&1)) {
         return None;
     }
-    let second = Vec::from_iter(names.iter().filter_map(|name| key::beside(name)));
+    let second = names.iter().filter_map(|name| key::beside(name)).collect::<Vec<_>>();
     names.extend(second);
     Some(SomeNames::new(names))
 }
@@ -232,7 +232,7 @@ pub(super) fn directories(
     mut destination: End,
 ) -> Vec<(Bytes, Option<InodeId>, Option<InodeId>)> {
     let paired = |(name, inode)| (Bytes::clone(&name), Some(inode), destination.directories.remove(&name));
-    let mut all = Vec::from_iter(source.directories.into_iter().map(paired));
+    let mut all = source.directories.into_iter().map(paired).collect::<Vec<_>>();
     all.extend(destination.directories.into_iter().map(|(name, inode)| (name, None, Some(inode))));
     all
 }

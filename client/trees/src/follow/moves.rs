@@ -151,7 +151,7 @@ impl Mover<'_> {
     fn split(&self, path: &TreePath) -> (Vec<Bytes>, Bytes) {
         let path = path.to_bytes();
         let names = path.split(|&byte| byte == b'/').filter(|name| !name.is_empty());
-        let mut way = Vec::from_iter(names.skip(self.depth).map(Bytes::copy_from_slice));
+        let mut way = names.skip(self.depth).map(Bytes::copy_from_slice).collect::<Vec<_>>();
         let name = way.pop().unwrap_or_default();
         (way, name)
     }

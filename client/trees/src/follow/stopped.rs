@@ -25,7 +25,7 @@ impl Trees {
             let of_rounds = snapshots.filter(|snapshot| is_follower_snapshot(&snapshot.name));
             let mut stopped = Vec::new();
             for (copy, path) in
-                BTreeMap::from_iter(of_rounds.map(|snapshot| (snapshot.directory, snapshot.path)))
+                of_rounds.map(|snapshot| (snapshot.directory, snapshot.path)).collect::<BTreeMap<_, _>>()
             {
                 let problem = unless_missing(problem(&self.client, copy).await)?.flatten();
                 stopped.extend(problem.map(|problem| format!("{path} ({problem})")));

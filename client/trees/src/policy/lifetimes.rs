@@ -39,7 +39,7 @@ impl Lifetimes {
     /// before the cluster knows these policies.
     pub fn change_of(&self, policies: &DirectoryPolicies) -> Option<LifetimeChange> {
         let own = policies.own.retention.clone().unwrap_or_default();
-        let said = Vec::from_iter(own.before.iter().filter_map(|former| former.kept).chain(own.kept));
+        let said = own.before.iter().filter_map(|former| former.kept).chain(own.kept).collect::<Vec<_>>();
         let mut change = LifetimeChange::new();
         for &word in self.unset.iter().filter(|word| said.iter().any(|kept| word.of(kept).is_some())) {
             change = change.unset(word);

@@ -244,7 +244,8 @@ impl Fingerprints {
     fn attributes_of(&self, name: &[u8], state: &State) -> u64 {
         let mode = if self.keeps_owners { state.mode } else { state.mode & 0o1777 };
         let owner = self.keeps_owners.then_some((state.uid, state.gid));
-        let mirrored = Vec::from_iter(state.xattrs.iter().filter(|(xattr, _)| self.mirrored.includes(xattr)));
+        let mirrored =
+            state.xattrs.iter().filter(|(xattr, _)| self.mirrored.includes(xattr)).collect::<Vec<_>>();
         self.hasher.hash_one((name, (!state.is_link()).then_some(mode), owner, mirrored))
     }
 

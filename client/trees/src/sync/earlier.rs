@@ -127,7 +127,7 @@ impl Known {
     fn of(source: Changes, destination: Changes) -> Known {
         let has_stayed = |child: &ChildChanges| !child.is_deleted && !child.is_new;
         let copies = destination.directories.into_iter().filter(has_stayed);
-        let copies = HashMap::<_, _>::from_iter(copies.map(|copy| (copy.name.clone(), copy)));
+        let copies = copies.map(|copy| (copy.name.clone(), copy)).collect::<HashMap<_, _>>();
         let pair = |original: ChildChanges| {
             let copy = copies.get(&original.name)?;
             let has_changes = original.has_changes || copy.has_changes;

@@ -186,7 +186,7 @@ impl Absent<'_> {
     fn report(&self, settings: &[Setting], fate: impl Display) -> Result {
         // These two are still found by the path.
         let lost = settings.iter().filter(|setting| !matches!(setting, Setting::Snapshots | Setting::Mount));
-        let names = Vec::from_iter(lost.map(|setting| setting.name()));
+        let names = lost.map(|setting| setting.name()).collect::<Vec<_>>();
         if names.is_empty() {
             return Ok(());
         }
@@ -199,7 +199,7 @@ impl Absent<'_> {
 pub(super) async fn keeps_directory(run: &Run, to: &WriteEnd) -> Result<bool> {
     let WriteEnd::Cluster(directory, path) = to else { return Ok(false) };
     let settings = unless_missing(run.client().settings_of(directory.inode()).await).about(path)?;
-    let names = Vec::from_iter(settings.into_iter().flatten().map(Setting::name));
+    let names = settings.into_iter().flatten().map(Setting::name).collect::<Vec<_>>();
     if !names.is_empty() {
         let why = format!("emptied, but not removed, because of its {}", names.join(" and "));
         run.report(Event::Skipped(&Error::refused(path, why)))?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let words = text.as_bytes().chunk_by(|one, next| one.is_ascii_alphabetic() == next.is_ascii_alphabetic());
     let known = words.flat_map(|word| if matches!(word, b"mo" | b"mos") { b"months" } else { word });
-    let text = Vec::from_iter(known.copied());
+    let text = known.copied().collect::<Vec<_>>();
     // humantime 2.4 panics if its terms add up to exactly 2^64 seconds, so it gets one at a time.
     let terms =
         text.trim_ascii_end().chunk_by(|one, next| !one.is_ascii_alphabetic() || next.is_ascii_alphabetic());

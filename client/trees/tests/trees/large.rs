@@ -24,7 +24,7 @@ async fn a_diff_reads_only_the_names_that_have_changed() {
     tokio::time::timeout(Duration::from_secs(60), switched).await.unwrap();
     world.files(&["/d/sub/f"]).await;
     let directory = client.resolve("/d").await.unwrap();
-    let names = Vec::from_iter((0..INDEXED_ENTRIES_MIN + 1).map(|n| Bytes::from(format!("f{n}"))));
+    let names = (0..INDEXED_ENTRIES_MIN + 1).map(|n| Bytes::from(format!("f{n}"))).collect::<Vec<_>>();
     let file = |name: &Bytes| SmallFile {
         name: name.clone(),
         contents: Bytes::new(),

@@ -78,7 +78,7 @@ impl Run {
         let edges = Vec::from_iter(self.world.edges());
         let named =
             edges.iter().map(|(_, edge)| edge.target).filter(|&target| InodeId(target).is_directory());
-        let directories = Vec::from_iter(named.chain([ROOT]));
+        let directories = named.chain([ROOT]).collect::<Vec<_>>();
         let ((from, old), edge) = self.world.rng.pick(&edges).clone();
         let (to, new) = (*self.world.rng.pick(&directories), self.name());
         let is_file = !InodeId(edge.target).is_directory();
@@ -90,8 +90,10 @@ impl Run {
             }
             2 if !self.tops.contains(&edge.target) => self.begin(&rmdir(from, &old, edge.target)),
             3 => {
-                let dead =
-                    Vec::from_iter(tables::dead(&self.world.shards).into_iter().filter(|(_, row)| row.owned));
+                let dead = tables::dead(&self.world.shards)
+                    .into_iter()
+                    .filter(|(_, row)| row.owned)
+                    .collect::<Vec<_>>();
                 if !dead.is_empty() {
                     let ((directory, name, died_at), row) = self.world.rng.pick(&dead).clone();
                     self.begin(&undelete((directory, &name, died_at), row.target, (to, &new)));
@@ -159,10 +161,12 @@ impl Run {
         let mut differences = Vec::new();
         for &inode in parents.keys() {
             let above =
-                Vec::from_iter(std::iter::successors(Some(inode), |below| parents.get(below).copied()));
-            let is_in = Vec::from_iter(
-                (1..).zip(self.tops).filter(|(_, top)| above.contains(top)).map(|(area, _)| area),
-            );
+                std::iter::successors(Some(inode), |below| parents.get(below).copied()).collect::<Vec<_>>();
+            let is_in = (1..)
+                .zip(self.tops)
+                .filter(|(_, top)| above.contains(top))
+                .map(|(area, _)| area)
+                .collect::<Vec<_>>();
             let lists = self.list(inode).unwrap();
             differences.extend((lists != is_in).then_some((inode, lists, is_in)));
         }

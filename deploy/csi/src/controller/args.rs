@@ -59,7 +59,7 @@ impl Args {
 
 fn root(text: &str) -> Result<String, String> {
     let names = text.split('/').filter(|name| !name.is_empty());
-    let path = String::from_iter(names.flat_map(|name| ["/", name]));
+    let path = names.flat_map(|name| ["/", name]).collect::<String>();
     if is_plain_path(text) && !path.is_empty() {
         return Ok(path);
     }

@@ -245,7 +245,7 @@ impl<'a> Page<'a> {
     /// Takes the page from entries in the order of their ids. Returns it with the next token, which is empty at the end.
     pub fn of<T>(&self, all: impl Iterator<Item = T>, id: impl Fn(&T) -> &str) -> (Vec<T>, String) {
         let mut rest = all.filter(|entry| id(entry) >= self.first);
-        let page = Vec::from_iter(rest.by_ref().take(self.entries_max));
+        let page = rest.by_ref().take(self.entries_max).collect::<Vec<_>>();
         (page, rest.next().map(|entry| id(&entry).to_owned()).unwrap_or_default())
     }
 }

@@ -80,7 +80,7 @@ impl Cluster {
         let addresses = self.common.shuckles();
         let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
         let buckets =
-            Vec::from_iter(self.common.more.buckets.iter().map(|bucket| bucket.address().to_string()));
+            self.common.more.buckets.iter().map(|bucket| bucket.address().to_string()).collect::<Vec<_>>();
         let (id, secret, stop) = (self.id, self.common.secret.clone(), self.stop.clone());
         let ready = async move {
             let joined =

@@ -52,7 +52,7 @@ fn manifest() -> Manifest {
 /// The named places in words, or the refusal.
 fn named(manifest: &Manifest, sites: &[Site], given: &[Site], replaced: &[BlockServiceId]) -> String {
     let mut layout = Layout::remembered(Path::new("/data"), manifest);
-    let given = Vec::from_iter(given.iter().map(|site| Given { site: site.clone(), class: None }));
+    let given = given.iter().map(|site| Given { site: site.clone(), class: None }).collect::<Vec<_>>();
     let naming = Naming {
         layout: &mut layout,
         sites: sites.to_vec(),
@@ -67,7 +67,7 @@ fn named(manifest: &Manifest, sites: &[Site], given: &[Site], replaced: &[BlockS
         State::Missing(_) => format!("{} Missing", named.path.display()),
         state => format!("{} {state:?}", named.path.display()),
     };
-    Vec::from_iter(layout.named.values().map(words)).join(", ")
+    layout.named.values().map(words).collect::<Vec<_>>().join(", ")
 }
 
 #[test]

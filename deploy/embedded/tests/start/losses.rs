@@ -24,11 +24,14 @@ async fn start_and_stop(data: &Path, after: &str) {
     assert!(!cluster.is_open(), "{after}");
     let client = cluster.client().connect().await.unwrap();
     client.stat("/kept").await.unwrap_or_else(|error| panic!("{after}: {error}"));
-    let stores = Vec::from_iter((1..=3).flat_map(|host| {
-        let folder = data.join(format!("host-{host}"));
-        ["shuckle", "shard", "crossdir"]
-            .map(|part| eggs_daemon::DataDirectory::peek_store(&folder.join(part), part).unwrap().unwrap().0)
-    }));
+    let stores = (1..=3)
+        .flat_map(|host| {
+            let folder = data.join(format!("host-{host}"));
+            ["shuckle", "shard", "crossdir"].map(|part| {
+                eggs_daemon::DataDirectory::peek_store(&folder.join(part), part).unwrap().unwrap().0
+            })
+        })
+        .collect::<Vec<_>>();
     let began = Instant::now();
     loop {
         let groups = client.cluster_map().await.unwrap().groups;

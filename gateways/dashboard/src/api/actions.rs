@@ -143,7 +143,7 @@ fn effect(
         (Verb::RemoveDisk, Some(words)) => effect.effects.push(words),
         _ => {}
     }
-    let known = Vec::from_iter(shortages(policies, &map.block_services).iter().map(ToString::to_string));
+    let known = shortages(policies, &map.block_services).iter().map(ToString::to_string).collect::<Vec<_>>();
     for shortage in shortages(policies, &after.block_services) {
         if set == 0 || known.contains(&shortage.to_string()) {
             continue;
@@ -326,7 +326,7 @@ mod tests {
         };
         let shapes = vec![pb::ShapeCount { shape: stored, spans: 1, files: 1 }];
         let counts = Some(pb::SpanCounts { shapes, ..Default::default() });
-        let block_services = Vec::from_iter((1..=drives).map(disk));
+        let block_services = (1..=drives).map(disk).collect::<Vec<_>>();
         let map = ClusterMapReply {
             layouts: Some(Hardware::new(&block_services, None).layouts()),
             spans: Some(pb::ClusterSpans { counts, ..Default::default() }),

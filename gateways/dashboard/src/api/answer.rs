@@ -196,8 +196,8 @@ fn all_readable(
     {
         return (Verdict::Safe, "all files are safe", can_lose);
     }
-    let with_metadata = BTreeSet::from_iter(map.stores.iter().map(|store| &store.host));
-    let with_blocks = BTreeSet::from_iter(map.block_services.iter().map(away::host));
+    let with_metadata = map.stores.iter().map(|store| &store.host).collect::<BTreeSet<_>>();
+    let with_blocks = map.block_services.iter().map(away::host).collect::<BTreeSet<_>>();
     let is_one_host = map.replicas <= 1 && with_metadata.len() <= 1 && with_blocks.len() <= 1;
     if !is_one_host || safety.shared_devices().is_some() {
         return (Verdict::Readable, "all files are readable", can_lose);
@@ -214,7 +214,7 @@ fn all_readable(
 /// The disks and buckets that were not emptied, so files may need them.
 fn needed(map: &ClusterMapReply) -> impl Iterator<Item = &BlockServiceInfo> {
     let empty = emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Empty);
-    let empty = BTreeSet::from_iter(empty.map(|(info, _)| info.id));
+    let empty = empty.map(|(info, _)| info.id).collect::<BTreeSet<_>>();
     map.block_services.iter().filter(move |info| !empty.contains(&info.id))
 }
 

@@ -227,7 +227,7 @@ async fn restore(
             "path": request.to.as_ref().unwrap_or(&request.path),
             "files": restored.files + restored.copied,
             "directories": restored.directories + parents,
-            "refused": Value::from_iter(refusals.0.lock().iter().map(ToString::to_string)),
+            "refused": refusals.0.lock().iter().map(ToString::to_string).collect::<Value>(),
         })))
     };
     state.api.trees.finish(sender, work).await

@@ -85,7 +85,7 @@ async fn diff(
         .into_iter()
         .enumerate()
         .map(|(n, difference)| row(client, difference, from.0, n < WITH_LOGIN_MAX));
-    let changes: Vec<Value> = stream::iter(Vec::from_iter(rows)).buffered(LOGINS_AT_ONCE).collect().await;
+    let changes: Vec<Value> = stream::iter(rows.collect::<Vec<_>>()).buffered(LOGINS_AT_ONCE).collect().await;
     Ok(Json(
         json!({ "from": from, "to": to.unwrap_or(Instant(client.now())), "changes": changes, "more": more }),
     ))

@@ -156,7 +156,7 @@ async fn busiest(caller: Caller) -> Result<Json<Value>> {
             &[client],
         )
     });
-    Ok(Json(json!({ "clients": Value::from_iter(clients), "users": Value::from_iter(users) })))
+    Ok(Json(json!({ "clients": clients.collect::<Value>(), "users": users.collect::<Value>() })))
 }
 
 async fn growth(caller: Caller) -> Result<Json<Value>> {
@@ -202,7 +202,7 @@ async fn events(caller: Caller, Params(paged): Params<Paged>) -> Result<Json<Val
             "text": event.text,
         })
     });
-    Ok(Json(json!({ "events": Value::from_iter(events), "next": page.next.map(|id| id.to_string()) })))
+    Ok(Json(json!({ "events": events.collect::<Value>(), "next": page.next.map(|id| id.to_string()) })))
 }
 
 async fn problems(caller: Caller) -> Result<Json<Value>> {
@@ -210,7 +210,7 @@ async fn problems(caller: Caller) -> Result<Json<Value>> {
         let disk = problem.disk.map(|disk| disk.to_string());
         json!({ "kind": problem.kind, "host": problem.host, "disk": disk, "since": Instant(problem.since) })
     });
-    Ok(Json(json!({ "problems": Value::from_iter(problems) })))
+    Ok(Json(json!({ "problems": problems.collect::<Value>() })))
 }
 
 async fn audit(caller: Caller, Params(paged): Params<Paged>) -> Result<Json<Value>> {
@@ -227,5 +227,5 @@ async fn audit(caller: Caller, Params(paged): Params<Paged>) -> Result<Json<Valu
             "reported": entry.reported,
         })
     });
-    Ok(Json(json!({ "entries": Value::from_iter(entries), "next": page.next.map(|id| id.to_string()) })))
+    Ok(Json(json!({ "entries": entries.collect::<Value>(), "next": page.next.map(|id| id.to_string()) })))
 }

@@ -132,7 +132,7 @@ async fn list(caller: Caller, Params(query): Params<ListingQuery>) -> Result<Jso
     let role = role_name(role_in(&caller, directory).await);
     let directory = client.names_in(directory, path.to_string())?;
     let rows = entries.into_iter().map(|found| row(client, &directory, path, found, at, query.at));
-    let entries = stream::iter(Vec::from_iter(rows)).buffered(STATS_AT_ONCE).collect().await;
+    let entries = stream::iter(rows.collect::<Vec<_>>()).buffered(STATS_AT_ONCE).collect().await;
     Ok(Json(Listing {
         path: query.path.clone(),
         at: Instant(at),
@@ -223,7 +223,7 @@ impl Source<'_> {
     /// Asks other shards for the attributes that entries lack. Those that are refused stay out.
     async fn add_attributes(&self, entries: &mut [Found]) -> Result<()> {
         let lacking = entries.iter_mut().map(|(entry, _)| entry).filter(|entry| entry.metadata.is_none());
-        let stats = Vec::from_iter(lacking.map(|entry| self.stat(entry)));
+        let stats = lacking.map(|entry| self.stat(entry)).collect::<Vec<_>>();
         stream::iter(stats).buffer_unordered(STATS_AT_ONCE).try_collect().await
     }
 

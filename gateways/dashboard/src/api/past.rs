@@ -130,10 +130,10 @@ async fn changes(client: &Client, directory: InodeId, dead: bool) -> Result<(Vec
 /// Cuts sorted changes at their longest pauses, so that a burst becomes one mark.
 fn moments(changes: &[(Time, Change)]) -> Vec<Moment> {
     let pause = |next: usize| changes[next].0.since(changes[next - 1].0);
-    let mut cuts = Vec::from_iter((1..changes.len()).filter(|&next| !pause(next).is_zero()));
+    let mut cuts = (1..changes.len()).filter(|&next| !pause(next).is_zero()).collect::<Vec<_>>();
     cuts.sort_by_key(|&next| Reverse(pause(next)));
     let cuts = cuts.into_iter().take(MOMENTS_MAX - 1).chain([0, changes.len()]);
-    let cuts = Vec::from_iter(BTreeSet::from_iter(cuts));
+    let cuts = Vec::from_iter(cuts.collect::<BTreeSet<_>>());
     let moment = |part: &[(Time, Change)]| {
         let added = part.iter().filter(|(_, change)| *change == Change::Added).count();
         let at = Instant(part.last()?.0);
@@ -261,7 +261,7 @@ mod tests {
         let moment = Moment { at: Instant(Time(5)), before: Instant(Time(4)), added: 1, removed: 1 };
         assert_eq!(moments(&replaced), [moment]);
         let burst = (1..=5000).map(|n| (Time(n), Change::Added));
-        let found = moments(&Vec::from_iter(burst.chain([(Time(9000), Change::Removed)])));
+        let found = moments(&burst.chain([(Time(9000), Change::Removed)]).collect::<Vec<_>>());
         assert_eq!(found.len(), MOMENTS_MAX);
         assert_eq!(found.iter().map(|moment| moment.added).sum::<usize>(), 5000);
         assert_eq!(found.last().map(|last| (last.added, last.removed)), Some((0, 1)));

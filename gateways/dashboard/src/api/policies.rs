@@ -52,7 +52,7 @@ async fn change(caller: Caller, _survey: Survey, Input(typed): Input<Change>) ->
     }
     let trees = Trees::new(&caller.client);
     let changed = trees.change_policies(&typed.path.0, &change).await?;
-    let mut warnings = Vec::from_iter(changed.warnings());
+    let mut warnings = changed.warnings().collect::<Vec<_>>();
     // The change is made, whether or not these can be read.
     let former = trees.former_policies(&typed.path.0).await.unwrap_or_default();
     warnings.extend(former.iter().map(|FormerPolicy { name, text, until, .. }| {
@@ -74,5 +74,5 @@ fn will_go(estimate: &Collectable) -> Option<String> {
 fn answer(policies: &DirectoryPolicies, warnings: &[String]) -> Json<Value> {
     let lines = policy::lines(policies).into_iter();
     let lines = lines.map(|line| json!({ "name": line.name, "text": line.text, "own": line.is_own }));
-    Json(json!({ "policies": Value::from_iter(lines), "warnings": warnings }))
+    Json(json!({ "policies": lines.collect::<Value>(), "warnings": warnings }))
 }

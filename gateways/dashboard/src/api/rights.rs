@@ -92,7 +92,7 @@ async fn grants(caller: Caller, Params(query): Params<GrantsQuery>) -> Result<Js
             "found": is_found,
         })
     });
-    Ok(Json(json!({ "grants": Value::from_iter(grants), "now": Instant(client.now()) })))
+    Ok(Json(json!({ "grants": grants.collect::<Value>(), "now": Instant(client.now()) })))
 }
 
 async fn grant(caller: Caller, Input(new): Input<NewGrant>) -> Result<Json<Done>> {
@@ -123,7 +123,7 @@ async fn keys(caller: Caller) -> Result<Json<Value>> {
             "added_at": Instant(key.added_at),
         })
     };
-    Ok(Json(json!({ "keys": Value::from_iter(keys.into_iter().map(json)) })))
+    Ok(Json(json!({ "keys": keys.into_iter().map(json).collect::<Value>() })))
 }
 
 async fn add_key(

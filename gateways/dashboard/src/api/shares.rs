@@ -40,7 +40,7 @@ async fn list(caller: Caller) -> Result<Json<Value>> {
     let links = caller.client.share_links().await?;
     let links = DirectoryPaths::new(&caller.client).of_share_links(links).await?;
     let links = links.into_iter().map(|(link, _)| document(link));
-    Ok(Json(json!({ "links": Value::from_iter(links) })))
+    Ok(Json(json!({ "links": links.collect::<Value>() })))
 }
 
 fn document(link: ShareLink) -> Value {

@@ -104,7 +104,7 @@ async fn space(
     let row = |child: &ChildUsage| json_usage(path.join(&child.name), child.usage, child.is_deleted, None);
     Ok(Json(json!({
         "directory": json_usage(path.clone(), own.usage, false, own.freed_by),
-        "children": Value::from_iter(children.iter().take(limit).map(row)),
+        "children": children.iter().take(limit).map(row).collect::<Value>(),
         "more": children.len().saturating_sub(limit),
         "current_to": (!current_to.is_unset()).then_some(Instant(current_to)),
     })))
@@ -140,7 +140,7 @@ async fn quotas(caller: Caller, _survey: Survey, Params(query): Params<QuotasQue
             "entries": usage.entries(),
         })
     });
-    Ok(Json(json!({ "quotas": Value::from_iter(quotas) })))
+    Ok(Json(json!({ "quotas": quotas.collect::<Value>() })))
 }
 
 async fn set_quota(caller: Caller, Input(new): Input<NewQuota>) -> Result<Json<Done>> {
@@ -178,7 +178,7 @@ async fn set_quota(caller: Caller, Input(new): Input<NewQuota>) -> Result<Json<D
         set.history_bytes.map(|bytes| format!("{} of history", repairs::bytes(bytes))),
         set.parity_min.map(|parity| format!("a parity of at least {parity}")),
     ];
-    let object = match Vec::from_iter(limits.into_iter().flatten()).join(", ") {
+    let object = match limits.into_iter().flatten().collect::<Vec<_>>().join(", ") {
         limits if limits.is_empty() => format!("{path}, removed"),
         limits => format!("{path} to {limits}"),
     };

@@ -116,7 +116,7 @@ async fn list(caller: Caller) -> Result<Json<Value>> {
             "gid": user.owner.map(|(_, gid)| gid),
         })
     });
-    Ok(Json(json!({ "users": Value::from_iter(users) })))
+    Ok(Json(json!({ "users": users.collect::<Value>() })))
 }
 
 fn expiry(client: &Client, seconds: Option<u32>) -> Expiry {
@@ -168,15 +168,15 @@ async fn groups(caller: Caller) -> Result<Json<Value>> {
     caller.who.need(Role::Admin, "seeing groups")?;
     let groups = caller.client.user_groups().await?.into_iter();
     let groups = groups.map(|group| json!({ "name": group.name, "members": group.members }));
-    Ok(Json(json!({ "groups": Value::from_iter(groups) })))
+    Ok(Json(json!({ "groups": groups.collect::<Value>() })))
 }
 
 async fn change_group(caller: Caller, Input(change): Input<GroupChange>) -> Result<Json<Done>> {
     caller.who.need(Role::Admin, "changing a group")?;
     // Members leave first, so that a failure leaves nobody with more than was meant.
-    let leaving = Vec::from_iter(change.remove.iter().map(String::as_str));
+    let leaving = change.remove.iter().map(String::as_str).collect::<Vec<_>>();
     caller.client.remove_from_group(&change.name, &leaving).await?;
-    let joining = Vec::from_iter(change.add.iter().map(String::as_str));
+    let joining = change.add.iter().map(String::as_str).collect::<Vec<_>>();
     if !joining.is_empty() || leaving.is_empty() {
         caller.client.add_to_group(&change.name, &joining).await?;
     }

@@ -103,7 +103,7 @@ async fn download(
     let view = caller.client.at(Instant::or_now(at));
     let directory = view.directory(&path).await?;
     let names = names.0.split(|&byte| byte == b'/').filter(|name| !name.is_empty());
-    let names = Vec::from_iter(names.map(Bytes::copy_from_slice));
+    let names = names.map(Bytes::copy_from_slice).collect::<Vec<_>>();
     let memory = &state.api.archives.of_users;
     let zip = Zip::list(&state, memory, view, directory.inode(), &names).await?;
     if check {
@@ -165,7 +165,7 @@ impl Zip {
         let empty = Zip { view: view.clone(), downloads: state.api.downloads(), members: Vec::new(), memory };
         let gathered = Gathered(Arc::new(Mutex::new(Ok(empty))));
         let trees = Trees::new(view.client()).observer(gathered.clone());
-        let listed = trees.contents(&view, directory, BTreeSet::from_iter(names.iter().cloned())).await;
+        let listed = trees.contents(&view, directory, names.iter().cloned().collect::<BTreeSet<_>>()).await;
         let mut zip = std::mem::replace(&mut *gathered.0.lock(), Err(busy()))?;
         listed?;
         zip.members.sort_unstable_by(|one, other| one.path.cmp(&other.path));

@@ -90,7 +90,7 @@ async fn directories_above(cluster: &Cluster, root: InodeId, at: Time) -> Vec<In
     let mut finder = SnapshotFinder { cluster, roots: BTreeMap::new(), places: BTreeMap::new() };
     let lineage = finder.lineage(root, InodeId::ROOT, at).await.unwrap_or_else(|_| Lineage::of(root));
     let all = lineage.directories().iter().copied().chain([lineage.end()]);
-    let above = Vec::from_iter(all.skip(1).filter(|directory| !directory.is_null()));
+    let above = all.skip(1).filter(|directory| !directory.is_null()).collect::<Vec<_>>();
     cluster.past.keep_above(at, root, &above);
     above
 }

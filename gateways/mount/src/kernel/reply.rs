@@ -65,7 +65,7 @@ impl Responder {
             Slot::Data(to) => {
                 let bytes: usize = chunks.iter().map(Bytes::len).sum();
                 counter!("eggs_mount_read_bytes_total").increment(bytes as u64);
-                to.data_vectored(&Vec::from_iter(chunks.iter().map(|chunk| IoSlice::new(chunk))));
+                to.data_vectored(&chunks.iter().map(|chunk| IoSlice::new(chunk)).collect::<Vec<_>>());
             }
             slot => slot.send(Ok(Reply::Data(chunks.concat().into()))),
         }

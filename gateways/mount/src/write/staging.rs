@@ -274,10 +274,13 @@ impl Stage {
         if !below.is_empty() && covered < range.end - range.start {
             fill(below.start, self.read_stored(below).await.map_err(local)?);
         }
-        let fetches = Vec::from_iter(extents.into_iter().map(|Extent { range, chunk, at }| async move {
-            let read = chunk.read(at..at + (range.end - range.start), recent).await;
-            read.map(|bytes| (range.start, bytes))
-        }));
+        let fetches = extents
+            .into_iter()
+            .map(|Extent { range, chunk, at }| async move {
+                let read = chunk.read(at..at + (range.end - range.start), recent).await;
+                read.map(|bytes| (range.start, bytes))
+            })
+            .collect::<Vec<_>>();
         let mut fetched = stream::iter(fetches).buffer_unordered(FETCHES_MAX);
         while let Some((offset, bytes)) = fetched.try_next().await? {
             fill(offset, bytes);

@@ -127,7 +127,7 @@ impl Form {
         }
         let time = self.needed("x-amz-date")?;
         let (key_id, scope) = self.needed("x-amz-credential")?.split_once('/').unwrap_or_default();
-        let words = Vec::from_iter(scope.split('/'));
+        let words = scope.split('/').collect::<Vec<_>>();
         if !matches!(words[..], [date, _, "s3", "aws4_request"] if time.get(..8) == Some(date)) {
             refuse!(
                 InvalidArgument,

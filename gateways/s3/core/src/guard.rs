@@ -358,12 +358,11 @@ mod tests {
         query: &str,
         ask: impl Fn(Head<'_>) -> Result<T>,
     ) -> std::result::Result<T, &'static str> {
-        let query = Vec::from_iter(
-            query
-                .split('&')
-                .filter_map(|pair| pair.split_once('='))
-                .map(|(name, value)| (name.to_owned(), value.to_owned())),
-        );
+        let query = query
+            .split('&')
+            .filter_map(|pair| pair.split_once('='))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect::<Vec<_>>();
         ask(Head { headers, query: &query }).map_err(|refusal| refusal.code)
     }
 

@@ -187,7 +187,7 @@ impl Configuration {
     }
 
     fn name_rules(&mut self) {
-        let taken = BTreeSet::from_iter(self.rules.iter().map(|rule| rule.id.clone()));
+        let taken = self.rules.iter().map(|rule| rule.id.clone()).collect::<BTreeSet<_>>();
         let free = (1u64..).map(|number| format!("rule-{number}")).filter(|id| !taken.contains(id));
         for (rule, id) in self.rules.iter_mut().filter(|rule| rule.id.is_empty()).zip(free) {
             rule.id = id;
@@ -242,7 +242,7 @@ impl Configuration {
     #[must_use]
     pub fn showing(mut self, actual: &Policies) -> Configuration {
         // What a rule gives its directory depends on the rules above it.
-        let mut order = Vec::from_iter(0..self.rules.len());
+        let mut order = (0..self.rules.len()).collect::<Vec<_>>();
         order.sort_by_key(|&index| self.rules[index].prefix.len());
         let mut unshown = actual.words.clone();
         for word in WORDS {
@@ -324,7 +324,7 @@ impl Policies {
     /// `never` and `all` stay unless a rule has that very prefix. No rule shows them, so a client cannot have meant to remove them.
     pub fn changes_to(&self, wanted: &Policies) -> BTreeMap<String, Vec<(Lifetime, Option<u64>)>> {
         let mut changes = BTreeMap::<String, Vec<_>>::new();
-        for place in BTreeSet::from_iter(self.words.keys().chain(wanted.words.keys())) {
+        for place in self.words.keys().chain(wanted.words.keys()).collect::<BTreeSet<_>>() {
             let own = self.words.get(place).copied();
             let new = wanted.words.get(place).copied();
             if own != new && (own != Some(ALL_TIME) || new.is_some()) {

@@ -324,7 +324,7 @@ mod tests {
     impl Tree {
         pub(super) fn of(keys: &BTreeSet<String>) -> Tree {
             let mut tree = Tree(vec![BTreeMap::new()]);
-            let homes = Vec::from_iter(keys.iter().map(|key| tree.make(key, keys)));
+            let homes = keys.iter().map(|key| tree.make(key, keys)).collect::<Vec<_>>();
             for (key, home) in keys.iter().zip(homes) {
                 let Some(name) = key::Key::parse(key).unwrap().file else { continue };
                 let name = if tree.0[home].contains_key(&name) { key::beside(&name).unwrap() } else { name };
@@ -356,7 +356,7 @@ mod tests {
 
         pub(super) fn page(&self, read: &Read, page_max: usize) -> Page<String> {
             let all = self.0[read.directory as usize].iter().map(|(name, node)| (name.clone(), node.clone()));
-            let mut entries = Vec::from_iter(all.clone().filter(|(name, _)| read.earlier.contains(name)));
+            let mut entries = all.clone().filter(|(name, _)| read.earlier.contains(name)).collect::<Vec<_>>();
             let mut later =
                 all.filter(|(name, _)| *name > read.after && name.starts_with(&read.prefix)).peekable();
             entries.extend(later.by_ref().take(read.limit.min(page_max)));
@@ -397,7 +397,7 @@ mod tests {
             items_max in 1..12usize,
             page_max in 1..6usize,
         ) {
-            let keys = BTreeSet::from_iter(keys.into_iter().filter(|key| !key.is_empty()));
+            let keys = keys.into_iter().filter(|key| !key.is_empty()).collect::<BTreeSet<_>>();
             let mut expected = BTreeMap::new();
             for key in &keys {
                 let Some(rest) = key.strip_prefix(&prefix) else { continue };
@@ -407,7 +407,7 @@ mod tests {
                 };
                 expected.insert(item.key().to_owned(), item);
             }
-            let expected = Vec::from_iter(expected.into_values().filter(|item| item.key() > after.as_str()));
+            let expected = expected.into_values().filter(|item| item.key() > after.as_str()).collect::<Vec<_>>();
             let tree = Tree::of(&keys);
             let mut rest = &expected[..];
             let mut query = Query { prefix, delimiter, after, items_max, is_encoded: true };
@@ -442,7 +442,7 @@ mod tests {
         let tree = Tree(vec![top.collect(), BTreeMap::new()]);
         let keys = |is_encoded| {
             let (items, ..) = tree.list(Query { items_max: 9, is_encoded, ..Query::default() }, 1);
-            Vec::from_iter(items.iter().map(Item::key)).join(" ")
+            items.iter().map(Item::key).collect::<Vec<_>>().join(" ")
         };
         assert_eq!([keys(false), keys(true)], ["empty/", "bell\x07 empty/"]);
     }

@@ -146,7 +146,7 @@ impl Record {
             // That encoding is of the request, not of the object.
             if name == "content-encoding" && value.contains("aws-chunked") {
                 let others = value.split(',').map(str::trim).filter(|coding| *coding != "aws-chunked");
-                value = Vec::from_iter(others).join(", ");
+                value = others.collect::<Vec<_>>().join(", ");
             }
             headers.extend((!value.is_empty()).then(|| (name.to_owned(), value)));
         }
@@ -183,7 +183,7 @@ impl Record {
     }
 
     pub fn set_parts(&mut self, sizes: &[u64], sums: Vec<String>) {
-        let runs = Vec::from_iter(sizes.chunk_by(u64::eq).map(|run| (run[0], run.len() as u32)));
+        let runs = sizes.chunk_by(u64::eq).map(|run| (run[0], run.len() as u32)).collect::<Vec<_>>();
         self.parts = if runs.len() <= RUNS_MAX { runs } else { Vec::new() };
         self.part_sums = if sums.len() <= PART_SUMS_MAX { sums } else { Vec::new() };
     }
@@ -222,9 +222,10 @@ pub fn is_metadata(name: &[u8]) -> bool {
 
 /// The attributes for the `x-amz-meta-*` of a request, whose names come without that prefix.
 pub fn user_xattrs(metadata: impl IntoIterator<Item = (String, String)>) -> Result<Xattrs> {
-    let mut xattrs = Xattrs::from_iter(
-        metadata.into_iter().map(|(name, value)| (format!("{USER}{name}").into(), value.into())),
-    );
+    let mut xattrs = metadata
+        .into_iter()
+        .map(|(name, value)| (format!("{USER}{name}").into(), value.into()))
+        .collect::<Xattrs>();
     let bytes: usize = xattrs.iter().map(|(name, value)| name.len() - USER.len() + value.len()).sum();
     if bytes > METADATA_BYTES_MAX || xattrs.iter().any(|(name, _)| name.len() > crate::key::NAME_BYTES_MAX) {
         refuse!(MetadataTooLarge, "metadata has at most {METADATA_BYTES_MAX} bytes, and its names 250");

@@ -54,8 +54,8 @@ impl Bucket {
         }
         let mut directory = reached.directory;
         let mut is_missing = reached.depth < path.len();
-        let mut results = Vec::from_iter(names.iter().map(|_| Err(keeps_changing())));
-        let mut left = Vec::from_iter(0..names.len());
+        let mut results = names.iter().map(|_| Err(keeps_changing())).collect::<Vec<_>>();
+        let mut left = (0..names.len()).collect::<Vec<_>>();
         let mut which = Prune::Implied;
         for _ in 0..TRIES_MAX {
             if is_missing {
@@ -70,7 +70,7 @@ impl Bucket {
                     made => made?,
                 };
             }
-            let asked = Vec::from_iter(left.iter().map(|&number| names[number].clone()));
+            let asked = left.iter().map(|&number| names[number].clone()).collect::<Vec<_>>();
             let answers = directory.delete_with_markers(&asked, self.marker_attributes()).await;
             for (number, answer) in std::mem::take(&mut left).into_iter().zip(answers) {
                 match answer {
@@ -93,7 +93,7 @@ impl Bucket {
             is_missing = true;
         }
         let is_null = |number: &usize| matches!(results[*number], Ok(Deleted::Marker(VersionId::Null)));
-        let nulls = Vec::from_iter((0..names.len()).filter(is_null).map(|number| names[number].clone()));
+        let nulls = (0..names.len()).filter(is_null).map(|number| names[number].clone()).collect::<Vec<_>>();
         self.drop_replaced_nulls(path, &nulls).await;
         self.prune_from(&directory, path, which).await;
         Ok(results)
@@ -125,7 +125,7 @@ impl Bucket {
         }
         let Ok(found) = self.key_place(path).await else { return };
         let drops = names.iter().map(|name| self.internal().drop_hidden_versions(&found, name));
-        let mut drops = stream::iter(Vec::from_iter(drops)).buffer_unordered(DROPS_IN_FLIGHT);
+        let mut drops = stream::iter(drops.collect::<Vec<_>>()).buffer_unordered(DROPS_IN_FLIGHT);
         while let Some(dropped) = drops.next().await {
             if let Err(error) = dropped {
                 tracing::debug!(%error, "a replaced version stays hidden");
@@ -170,7 +170,7 @@ impl Bucket {
                 Ok(Dropped::Missing) => return Ok(None),
                 Ok(Dropped::Done(version)) => return Ok(Some(version)),
                 Ok(Dropped::NeedsDirectory(removed)) => {
-                    let way = Vec::from_iter(found.way_to(removed).into_iter().map(|(_, death)| death));
+                    let way = found.way_to(removed).into_iter().map(|(_, death)| death).collect::<Vec<_>>();
                     self.make_directories_along(&key.directories, None, &way).await?;
                 }
                 Err(error) if error.is_exists() => {

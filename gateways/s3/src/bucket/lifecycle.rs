@@ -53,7 +53,7 @@ impl Bucket {
             prefixes.extend(found.map(|found| (found.inode, prefix)));
         }
         let mut policies = Policies::default();
-        let directories = Vec::from_iter(prefixes.keys().copied());
+        let directories = prefixes.keys().copied().collect::<Vec<_>>();
         for place in Upkeep::new(&self.caller.client).places(&directories).await.s3()? {
             let own = place.retention.and_then(|own| own.kept);
             if let Some((prefix, own)) = prefixes.get(&InodeId(place.directory)).zip(own) {
@@ -75,10 +75,10 @@ impl Bucket {
         let mut waiting = VecDeque::from([(top, InodeId::NULL)]);
         let mut pages = 0;
         while !waiting.is_empty() && pages < PAGES_MAX && prefixes.len() < DIRECTORIES_MAX {
-            let asked = Vec::from_iter(waiting.drain(..waiting.len().min(PAGES_IN_FLIGHT)));
+            let asked = waiting.drain(..waiting.len().min(PAGES_IN_FLIGHT)).collect::<Vec<_>>();
             pages += asked.len();
             let reads =
-                Vec::from_iter(asked.iter().map(|&(parent, after)| upkeep.directories_in(parent, after)));
+                asked.iter().map(|&(parent, after)| upkeep.directories_in(parent, after)).collect::<Vec<_>>();
             let answers = try_join_all(reads).await.s3()?;
             for ((parent, _), (entries, next)) in asked.into_iter().zip(answers) {
                 let above = prefixes.get(&parent).cloned().unwrap_or_default();

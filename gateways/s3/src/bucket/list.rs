@@ -132,12 +132,14 @@ impl Bucket {
         }
         let then = &self.caller.client.at(self.at);
         let far = listed.iter_mut().filter(|entry| entry.metadata.is_none() && entry.target.is_file());
-        let stats = Vec::from_iter(far.map(|entry| async move {
-            match if_found(then.stat_inode(entry.target).await) {
-                Err(error) if self.has_left(&error) => Ok(()),
-                found => found.map(|found| entry.metadata = found),
-            }
-        }));
+        let stats = far
+            .map(|entry| async move {
+                match if_found(then.stat_inode(entry.target).await) {
+                    Err(error) if self.has_left(&error) => Ok(()),
+                    found => found.map(|found| entry.metadata = found),
+                }
+            })
+            .collect::<Vec<_>>();
         stream::iter(stats).buffer_unordered(STATS_IN_FLIGHT).try_collect::<()>().await?;
         for entry in listed.iter_mut().filter(|entry| listing.is_placeholder(entry.target)) {
             entry.metadata = None;

@@ -90,7 +90,7 @@ impl Bucket {
             node(top.inode, top.metadata)
         });
         let (items, next) = pages.list(query.clone(), marker.to_owned(), top).await?;
-        let items = Vec::from_iter(items.into_iter().map(|item| self.describe(item)));
+        let items = items.into_iter().map(|item| self.describe(item)).collect::<Vec<_>>();
         let items: Vec<_> = stream::iter(items).buffered(STATS_IN_FLIGHT).try_collect().await?;
         Ok((items.into_iter().flatten().collect(), next))
     }

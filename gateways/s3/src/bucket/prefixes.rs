@@ -39,9 +39,12 @@ impl Bucket {
         else {
             return BTreeSet::new();
         };
-        let searches = Vec::from_iter(doubtful.into_iter().map(|directory| async move {
-            matches!(self.is_prefix(directory).await, Ok(false)).then_some(directory)
-        }));
+        let searches = doubtful
+            .into_iter()
+            .map(|directory| async move {
+                matches!(self.is_prefix(directory).await, Ok(false)).then_some(directory)
+            })
+            .collect::<Vec<_>>();
         let searched = stream::iter(searches).buffer_unordered(SEARCHES_IN_FLIGHT);
         let found: Vec<_> = searched.take_until(sleep_until(deadline)).collect().await;
         found.into_iter().flatten().collect()

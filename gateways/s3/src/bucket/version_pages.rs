@@ -130,7 +130,7 @@ impl<'a> Pages<'a> {
         loop {
             match lister.step() {
                 Step::Directories(reads) => {
-                    let pages = Vec::from_iter(reads.iter().map(|read| self.page(read, &query)));
+                    let pages = reads.iter().map(|read| self.page(read, &query)).collect::<Vec<_>>();
                     let pages = try_join_all(pages).await?;
                     reads.iter().zip(pages).for_each(|(read, page)| lister.take(read.directory, page));
                 }
@@ -223,7 +223,7 @@ impl<'a> Pages<'a> {
             .flat_map(|map| &map.entries)
             .all(|(_, (stay, entry))| entry.died_at != 0 || !stay.time.lasts());
         let Merged { whole, cut } = by_key(maps);
-        let earlier = Vec::from_iter(read.earlier.iter().map(|name| self.directory_named(here, name)));
+        let earlier = read.earlier.iter().map(|name| self.directory_named(here, name)).collect::<Vec<_>>();
         let mut entries = try_join_all(earlier).await?;
         let now = self.bucket.caller.client.now();
         let mut linked = Vec::new();
@@ -275,13 +275,13 @@ impl<'a> Pages<'a> {
             .find(|stay| Some(stay.directory) == place.place.living && stay.time.lasts());
         let moved = stays.iter().filter(|stay| !stay.time.lasts()).map(|&stay| page(stay, share.clone()));
         let first =
-            Vec::from_iter(living.map(|stay| page(stay, options(read.limit))).into_iter().chain(moved));
+            living.map(|stay| page(stay, options(read.limit))).into_iter().chain(moved).collect::<Vec<_>>();
         let mut maps = try_join_all(first).await?;
         let dead = |&stay: &Stay| {
             let listing = client.list_inode(stay.directory, ListOptions { dead: true, ..share.clone() });
             first_page(stay, listing.with_markers().newest_first())
         };
-        maps.extend(try_join_all(Vec::from_iter(stays.iter().map(dead))).await?);
+        maps.extend(try_join_all(stays.iter().map(dead).collect::<Vec<_>>()).await?);
         if let Some(living) = living {
             maps.push(page(living, ListOptions { attributes: false, ..options(read.limit) }).await?);
         }
@@ -298,7 +298,7 @@ impl<'a> Pages<'a> {
         let began = began_at(here.place.versioned.as_ref()?);
         let named = found.iter().filter(|(_, entry)| entry.name == name && entry.version_until() >= began);
         let directories =
-            Vec::from_iter(named.filter_map(|(above, entry)| Some((above.below(entry)?, entry))));
+            named.filter_map(|(above, entry)| Some((above.below(entry)?, entry))).collect::<Vec<_>>();
         let living = directories.iter().find(|(stay, entry)| stay.time.lasts() && entry.died_at == 0);
         let living = living.map(|(stay, _)| stay.directory);
         let has_any = !directories.is_empty();
@@ -374,9 +374,12 @@ impl<'a> Pages<'a> {
         let living = children.iter().filter_map(|(_, child)| child.living).collect();
         let without_keys = self.bucket.without_keys(living, self.deadline).await;
         children.retain(|(_, child)| child.living.is_none_or(|living| without_keys.contains(&living)));
-        let searches = Vec::from_iter(children.into_iter().map(|(index, child)| async move {
-            matches!(self.has_versions_below(&child).await, Ok(false)).then_some(index)
-        }));
+        let searches = children
+            .into_iter()
+            .map(|(index, child)| async move {
+                matches!(self.has_versions_below(&child).await, Ok(false)).then_some(index)
+            })
+            .collect::<Vec<_>>();
         let searched = stream::iter(searches).buffer_unordered(SEARCHES_IN_FLIGHT);
         let empty: BTreeSet<_> = searched.take_until(sleep_until(self.deadline)).collect().await;
         for index in empty.into_iter().flatten() {

@@ -92,7 +92,7 @@ impl Acl {
     fn listed(grants: &[Grant], owner: &str) -> Acl {
         let is_owners =
             |grant: &Grant| grant.grantee.as_ref().is_some_and(|to| to.id.as_deref() == Some(owner));
-        let others = Vec::from_iter(grants.iter().filter(|grant| !is_owners(grant)));
+        let others = grants.iter().filter(|grant| !is_owners(grant)).collect::<Vec<_>>();
         match others[..] {
             [] => Acl::Private,
             [only] if *only == to_everybody(Permission::READ) => Acl::PublicRead,

@@ -66,7 +66,7 @@ async fn granted(call: &Call) -> S3Result<BTreeMap<String, Time>> {
     let mut found = BTreeMap::new();
     let root = key.key.root_path.strip_suffix(b"/").unwrap_or(&key.key.root_path);
     let below = key.grants.iter().filter_map(|grant| grant.path.strip_prefix(root)?.strip_prefix(b"/"));
-    for path in Vec::from_iter(below) {
+    for path in below.collect::<Vec<_>>() {
         let name = path.split(|&byte| byte == b'/').next().unwrap_or_default();
         // The directory may have moved since it was granted.
         match call.caller.root.lookup(name).await {
@@ -142,7 +142,7 @@ async fn check_nothing_depends_on(call: &Call, directory: &Directory) -> S3Resul
     if settings.is_empty() {
         return if has_policies { check_may_end_policies(call, directory).await } else { Ok(()) };
     }
-    let names = Vec::from_iter(settings.iter().map(|setting| setting.name())).join(", ");
+    let names = settings.iter().map(|setting| setting.name()).collect::<Vec<_>>().join(", ");
     Err(s3_error!(
         BucketNotEmpty,
         "the bucket or a directory in it has settings ({names}): remove it with eggsctl"

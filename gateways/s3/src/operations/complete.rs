@@ -153,7 +153,7 @@ fn invalid(number: i32) -> S3Error {
 
 /// The parts that the request lists.
 async fn chosen(upload: &Upload, listed: &[CompletedPart]) -> S3Result<Vec<Object>> {
-    let numbers = Vec::from_iter(listed.iter().map(|part| part.part_number.unwrap_or(0)));
+    let numbers = listed.iter().map(|part| part.part_number.unwrap_or(0)).collect::<Vec<_>>();
     parts::check_order(&numbers).s3()?;
     let mut stored = upload.parts(0, parts::NUMBER_MAX as usize).await?;
     let choose = |(listed, number): (&CompletedPart, i32)| {
@@ -188,7 +188,7 @@ fn describe(
     upload: &Upload,
     parts: &[Object],
 ) -> S3Result<Record> {
-    let sizes = Vec::from_iter(parts.iter().map(|part| part.metadata.size));
+    let sizes = parts.iter().map(|part| part.metadata.size).collect::<Vec<_>>();
     parts::check_sizes(&sizes).s3()?;
     let mut crc = crc32fast::Hasher::new();
     parts.iter().for_each(|part| {
@@ -196,7 +196,7 @@ fn describe(
     });
     let mut record = Record {
         of: (sizes.iter().fold(0, |all, size| size.saturating_add(all)), crc.finalize()),
-        etag: sums::etag_of_parts(&Vec::from_iter(parts.iter().map(|part| part.record.etag.as_str()))),
+        etag: sums::etag_of_parts(&parts.iter().map(|part| part.record.etag.as_str()).collect::<Vec<_>>()),
         headers: upload.object.record.headers.clone(),
         upload: Some(input.upload_id.clone()),
         version: upload.object.record.version,

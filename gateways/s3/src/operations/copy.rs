@@ -107,7 +107,7 @@ async fn properties(
     let mut record = Record { upload: None, ..object.record.clone() };
     let kept =
         |is_kept: fn(&[u8]) -> bool| object.xattrs().into_iter().filter(move |(name, _)| is_kept(name));
-    let mut xattrs = Vec::from_iter(kept(record::is_metadata));
+    let mut xattrs = kept(record::is_metadata).collect::<Vec<_>>();
     if let Some(metadata) = new_metadata {
         record.headers = Record::with_headers(|name| call.header(name)).s3()?.headers;
         record.version = record::Version::default();

@@ -28,14 +28,19 @@ pub async fn get(call: &mut Call, input: GetBucketCorsInput) -> S3Result<GetBuck
 }
 
 pub async fn put(call: &mut Call, input: PutBucketCorsInput) -> S3Result<PutBucketCorsOutput> {
-    let rules = Vec::from_iter(input.cors_configuration.cors_rules.into_iter().map(|rule| Rule {
-        id: rule.id,
-        origins: rule.allowed_origins,
-        methods: rule.allowed_methods,
-        headers: rule.allowed_headers.unwrap_or_default(),
-        exposed: rule.expose_headers.unwrap_or_default(),
-        max_age_s: rule.max_age_seconds,
-    }));
+    let rules = input
+        .cors_configuration
+        .cors_rules
+        .into_iter()
+        .map(|rule| Rule {
+            id: rule.id,
+            origins: rule.allowed_origins,
+            methods: rule.allowed_methods,
+            headers: rule.allowed_headers.unwrap_or_default(),
+            exposed: rule.expose_headers.unwrap_or_default(),
+            max_age_s: rule.max_age_seconds,
+        })
+        .collect::<Vec<_>>();
     let set_xattrs = vec![cors::rules_xattr(&rules, &call.origins.0).s3()?];
     let changes = AttributeChanges { set_xattrs, ..AttributeChanges::default() };
     let directory = directory(call, &input.bucket).await?;

@@ -98,7 +98,7 @@ async fn all(callers: &Callers, bucket: &Bucket, objects: &[ObjectIdentifier]) -
             Err(error) => batch.iter().map(|file| (file.number, Err(same(&error)))).collect(),
         }
     });
-    let together = stream::iter(Vec::from_iter(together)).buffer_unordered(IN_FLIGHT).concat().await;
+    let together = stream::iter(together.collect::<Vec<_>>()).buffer_unordered(IN_FLIGHT).concat().await;
     let mut results = BTreeMap::from_iter(together);
 
     let mut keys = BTreeMap::<_, Vec<usize>>::new();
@@ -106,7 +106,7 @@ async fn all(callers: &Callers, bucket: &Bucket, objects: &[ObjectIdentifier]) -
         keys.entry(objects[number].key.clone()).or_default().push(number);
     }
     let alone = keys.into_values().map(|numbers| of_one_key(callers, bucket, objects, numbers));
-    results.extend(stream::iter(Vec::from_iter(alone)).buffer_unordered(IN_FLIGHT).concat().await);
+    results.extend(stream::iter(alone.collect::<Vec<_>>()).buffer_unordered(IN_FLIGHT).concat().await);
     results.into_iter().collect()
 }
 
@@ -260,7 +260,7 @@ async fn files(bucket: &Bucket, path: &[Bytes], batch: &[Batched]) -> S3Result<N
     let both = batch
         .iter()
         .flat_map(|Batched { name, .. }| [key::beside(name).unwrap_or_else(|| name.clone()), name.clone()]);
-    let both = Vec::from_iter(both);
+    let both = both.collect::<Vec<_>>();
     let unlinked = reached.directory.unlink_published(both).await;
     let which = if unlinked.iter().any(Result::is_ok) { Prune::Emptied } else { Prune::Implied };
     bucket.prune_from(&reached.directory, path, which).await;

@@ -194,7 +194,7 @@ pub async fn attributes(
         let size = Some((range.end - range.start).cast_signed());
         with_sum!(own.as_ref(), ObjectPart { part_number: number, size: size })
     });
-    let parts = Vec::from_iter(parts);
+    let parts = parts.collect::<Vec<_>>();
     let parts = GetObjectAttributesParts {
         is_truncated: Some(after + count_max < ranges.len()),
         max_parts: Some(count_max as i32),

@@ -45,9 +45,13 @@ async fn replaced_bytes(bucket: &Bucket, upload: &Upload) -> S3Result<u64> {
     let others = bucket.caller.client.list_inode(home(upload)?, options).next_page().await.s3()?;
     let mut keys = BTreeSet::from_iter(upload.object.record.key.clone());
     keys.extend(others.into_iter().flatten().filter_map(|entry| Object::new(entry.metadata?).record.key));
-    let sizes = Vec::from_iter(keys.iter().flat_map(|key| Key::parse(key)).map(|key| async move {
-        bucket.find(&key, false).await.map(|found| found.map_or(0, |found| found.object.metadata.size))
-    }));
+    let sizes = keys
+        .iter()
+        .flat_map(|key| Key::parse(key))
+        .map(|key| async move {
+            bucket.find(&key, false).await.map(|found| found.map_or(0, |found| found.object.metadata.size))
+        })
+        .collect::<Vec<_>>();
     let sizes: Vec<u64> = stream::iter(sizes).buffer_unordered(LOOKUPS_IN_FLIGHT).try_collect().await?;
     Ok(sizes.into_iter().fold(0, u64::saturating_add))
 }

@@ -219,17 +219,21 @@ pub async fn list_parts(call: &mut Call, input: ListPartsInput) -> S3Result<List
     let count_max = page_size(input.max_parts, ITEMS_MAX)?;
     let upload = Upload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
     let found = upload.parts(input.part_number_marker.unwrap_or(0), count_max + 1).await?;
-    let parts = Vec::from_iter(found.iter().take(count_max).map(|(&number, part)| {
-        with_sum!(
-            part.record.sum.as_ref(),
-            Part {
-                part_number: Some(number),
-                e_tag: Some(part.etag()),
-                size: Some(part.metadata.size.cast_signed()),
-                last_modified: Some(part.modified().into()),
-            }
-        )
-    }));
+    let parts = found
+        .iter()
+        .take(count_max)
+        .map(|(&number, part)| {
+            with_sum!(
+                part.record.sum.as_ref(),
+                Part {
+                    part_number: Some(number),
+                    e_tag: Some(part.etag()),
+                    size: Some(part.metadata.size.cast_signed()),
+                    last_modified: Some(part.modified().into()),
+                }
+            )
+        })
+        .collect::<Vec<_>>();
     let (checksum_algorithm, checksum_type) = described(upload.object.record.sum.as_ref());
     Ok(ListPartsOutput {
         bucket: Some(input.bucket),

@@ -174,16 +174,16 @@ mod tests {
             if let Some(last) = self.looks.begin(DIRECTORY, &rule.pins).filter(|_| goes_on)
                 && let Some(windows) = last.windows(&visit, &rule.pins)
             {
-                let deaths = BTreeSet::from_iter(read.iter().map(|entry| Time(entry.died_at)));
+                let deaths = read.iter().map(|entry| Time(entry.died_at)).collect::<BTreeSet<_>>();
                 let next = windows.iter().map(|window| deaths.range(window.until.next()..).next().copied());
-                visit.go_on(&last, &rule.pins, &windows, &Vec::from_iter(next));
+                visit.go_on(&last, &rule.pins, &windows, &next.collect::<Vec<_>>());
                 let is_in = |at: Time| windows.iter().any(|window| window.since < at && at <= window.until);
                 let found = self.dead.iter().filter(|entry| is_in(Time(entry.died_at)));
-                let names = BTreeSet::from_iter(found.map(|entry| &entry.name));
+                let names = found.map(|entry| &entry.name).collect::<BTreeSet<_>>();
                 read.retain(|entry| names.contains(&entry.name));
             }
             self.read = read.len();
-            let mut judged = Vec::from_iter(read.into_iter().flat_map(|entry| visit.entry(entry)));
+            let mut judged = read.into_iter().flat_map(|entry| visit.entry(entry)).collect::<Vec<_>>();
             judged.extend(visit.end());
             judged.retain(|(_, verdict)| *verdict == Verdict::Goes);
             self.dead.retain(|entry| judged.iter().all(|(gone, _)| gone != entry));

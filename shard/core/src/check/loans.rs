@@ -81,7 +81,7 @@ impl Checker<'_> {
             sizes.insert(lender, self.lender(InodeId(lender), file, sums.published_at)?.unwrap_or(u64::MAX));
         }
         let (mut found, mut has_gap, mut wrong) = (pb::Composition::default(), false, None);
-        let mut unused = BTreeSet::from_iter(lenders.iter().copied());
+        let mut unused = lenders.iter().copied().collect::<BTreeSet<_>>();
         for (_, value) in self.view.first_rows(schema::PIECES, file.0, pieces::ROWS_MAX + 1)? {
             let row = pb::PiecesRow::decode(value).unwrap_or_default();
             has_gap |= row.offset != found.size;

@@ -13,7 +13,7 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SetRetention) -> Ans
     let malformed = |what: String| ShardError::Malformed.with(what);
     let set = op.set.unwrap_or_default();
     retention::validate(&set).map_err(malformed)?;
-    let lifetimes = Vec::from_iter(op.unset.iter().filter_map(|&number| Lifetime::from_number(number)));
+    let lifetimes = op.unset.iter().filter_map(|&number| Lifetime::from_number(number)).collect::<Vec<_>>();
     let words =
         op.unset.iter().filter(|&&number| number != LOCKED && Lifetime::from_number(number).is_none());
     let unset = words.map(|&number| Word::from_number(number)).collect::<Option<Vec<Word>>>();

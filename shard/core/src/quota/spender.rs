@@ -183,7 +183,7 @@ impl Spender {
             let reserve = holder.and_then(|holder| holder.reserves.get(&quota.directory));
             reserve.is_some_and(|(_, credit)| now < credit.until)
         };
-        let lacking = Vec::from_iter(charge.holds_under.iter().filter(|quota| !has_reserve(quota)));
+        let lacking = charge.holds_under.iter().filter(|quota| !has_reserve(quota)).collect::<Vec<_>>();
         let is_ending = holder.is_some_and(|holder| holder.is_ending);
         if lacking.is_empty() && !is_ending {
             return Ok(Verdict::Admitted);

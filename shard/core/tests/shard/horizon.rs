@@ -183,7 +183,7 @@ fn objects_wait_in_rows_that_are_not_read() {
 
     let due = page(&shard, 0, u64::MAX, deferred_at).blocks;
     assert_eq!(
-        Vec::from_iter(due.iter().map(|block| (block.block_service, block.block))),
+        due.iter().map(|block| (block.block_service, block.block)).collect::<Vec<_>>(),
         [(BUCKET, object)]
     );
     forget(&mut shard, &due);

@@ -15,7 +15,7 @@ use crate::support::*;
 fn fill(mut shard: Shard) -> Shard {
     // The root is older than its totals.
     shard.ok(Op::CountEntries(pb::CountEntries { directory: ROOT }));
-    for names in Vec::from_iter(0..INDEXED_ENTRIES_MIN).chunks(64) {
+    for names in (0..INDEXED_ENTRIES_MIN).collect::<Vec<_>>().chunks(64) {
         shard
             .batch(names.iter().map(|n| put_small(ROOT, &format!("f{n}"), b"", pb::Replace::File)).collect());
     }
@@ -96,7 +96,7 @@ fn the_index_has_the_names_in_which_listings_differ() {
     for since in instants {
         let born = now.iter().filter(|entry| entry.created_at > since);
         let died = dead.iter().filter(|entry| entry.died_at > since);
-        let expected = BTreeSet::from_iter(born.chain(died.clone()).map(|entry| entry.name.clone()));
+        let expected = born.chain(died.clone()).map(|entry| entry.name.clone()).collect::<BTreeSet<_>>();
         assert_eq!(changed(&shard, since, 0).as_ref(), Some(&expected));
         let until = since + 20 * SECOND;
         let early = died.filter(|entry| entry.died_at <= until).map(|entry| entry.name.clone());
@@ -218,5 +218,5 @@ fn a_listing_of_the_present_can_be_limited_to_some_names() {
     let shard = indexed();
     let only = Some(pb::NamesWanted { names: names(&["f1", "f10", "f2", "none"]).into_iter().collect() });
     let listed = list_all(&shard, &pb::List { only, limit: 2, ..Default::default() });
-    assert_eq!(Vec::from_iter(listed.into_iter().map(|entry| entry.name)), ["f1", "f10", "f2"]);
+    assert_eq!(listed.into_iter().map(|entry| entry.name).collect::<Vec<_>>(), ["f1", "f10", "f2"]);
 }

@@ -481,7 +481,7 @@ fn a_backup_finds_the_files_of_a_shard_that_gets_its_level_late() {
     let listed = |shard: &Shard, since| {
         let op = pb::ListFiles { after_file: 0, limit: 0, uncopied_since: Some(since) };
         let Reply::ListFiles(reply) = shard.read(Read::ListFiles(op)) else { panic!("another reply") };
-        Vec::from_iter(reply.files.iter().map(|listed| listed.file))
+        reply.files.iter().map(|listed| listed.file).collect::<Vec<_>>()
     };
     assert_eq!(listed(&shard, began), [file]);
     shard.raise();

@@ -56,8 +56,8 @@ fn one_write_publishes_a_file_in_reserved_places_of_any_directory() {
     assert_eq!(link(linked.unwrap()).inode, places.file);
     let file = shard.stat(places.file).unwrap();
     assert_eq!((file.size, file.mode, file.created_at, file.mtime), (SIZE.into(), 0o600, time.0, time.0));
-    let stored = Vec::from_iter(shard.blocks(places.file).iter().map(|block| (block.block, block.crc)));
-    assert_eq!(stored, Vec::from_iter(places.blocks.iter().map(|place| (place.block, 5))));
+    let stored = shard.blocks(places.file).iter().map(|block| (block.block, block.crc)).collect::<Vec<_>>();
+    assert_eq!(stored, places.blocks.iter().map(|place| (place.block, 5)).collect::<Vec<_>>());
     assert_eq!(shard.refused(op), ShardError::NotWriter);
     assert_eq!(shard.garbage(), []);
     shard.verify();
@@ -105,7 +105,7 @@ fn the_places_of_a_killed_writer_are_erased() {
     let op = pb::ListServiceFiles { with_reserved: true, ..op };
     let Reply::ListServiceFiles(on_disk) = shard.read(Read::ListServiceFiles(op)) else { panic!() };
     assert_eq!(
-        Vec::from_iter(on_disk.files.iter().map(|file| file.file)),
+        on_disk.files.iter().map(|file| file.file).collect::<Vec<_>>(),
         [places.file],
         "a sweep does (JA-20)"
     );

@@ -134,7 +134,7 @@ proptest! {
         let mut shard = Shard::at_level(LEVEL_PAST);
         let (mut files, mut open): (Vec<u64>, Vec<pb::EdenReply>) = Default::default();
         let in_use = |files: &[u64], open: &[pb::EdenReply]| -> Vec<u64> {
-            BTreeSet::from_iter(open.iter().map(|eden| &eden.file).chain(files)).into_iter().copied().collect()
+            open.iter().map(|eden| &eden.file).chain(files).collect::<BTreeSet<_>>().into_iter().copied().collect()
         };
         for (n, (event, choice)) in events.into_iter().enumerate() {
             if n == raised_at {

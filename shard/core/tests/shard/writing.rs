@@ -499,7 +499,7 @@ fn a_span_aside_joins_its_own_file_once_in_order_and_with_its_proofs() {
         sum.combine(&crc32fast::Hasher::new_with_initial_len(crc, 9000));
     }
     shard.ok(crate::support::publish(&first, None, "file", 27_000, sum.finalize()));
-    assert_eq!(Vec::from_iter(shard.spans(first.file).iter().map(|span| span.offset)), [0, 9000, 18_000]);
+    assert_eq!(shard.spans(first.file).iter().map(|span| span.offset).collect::<Vec<_>>(), [0, 9000, 18_000]);
     assert_eq!(shard.garbage(), []);
     shard.verify();
     assert_eq!(

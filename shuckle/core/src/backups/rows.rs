@@ -66,7 +66,7 @@ fn keep_of(kind: RowKind) -> Option<Keep> {
 /// If the table fails, or has a row of an unknown kind.
 pub fn read_rows(table: &dyn Table, op: &pb::ReadRegistry) -> Result<pb::RegistryRows, TableError> {
     let kinds = kept_kinds(table)?;
-    let addresses = BTreeSet::from_iter(schema::stores(table)?.into_iter().map(|(_, row)| row.address));
+    let addresses = schema::stores(table)?.into_iter().map(|(_, row)| row.address).collect::<BTreeSet<_>>();
     let settings = schema::backup_settings(table)?;
     let meta = schema::meta(table)?.unwrap_or_default();
     let mut reply = pb::RegistryRows {

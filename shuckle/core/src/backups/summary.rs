@@ -87,7 +87,8 @@ impl Backups {
             let block_service = bucket.block_service;
             reported.push(pb::BackupPlace { block_service, since: now.0, ..Default::default() });
         }
-        let mut places = Vec::from_iter(reported.into_iter().filter_map(|place| Place::of(map, place, now)));
+        let mut places =
+            reported.into_iter().filter_map(|place| Place::of(map, place, now)).collect::<Vec<_>>();
         places.sort_by(|a, b| (a.is_bucket, &a.host, &a.path).cmp(&(b.is_bucket, &b.host, &b.path)));
         Some(Backups {
             places,
@@ -119,7 +120,7 @@ impl Backups {
             return "not known: no janitor has reported".to_owned();
         }
         let old = |age: Duration| format!("{} old", duration(age.as_secs()));
-        let ages = Vec::from_iter(self.disks().filter_map(|place| place.age));
+        let ages = self.disks().filter_map(|place| place.age).collect::<Vec<_>>();
         let mut line = match ages.iter().min() {
             Some(&age) => format!("on {}, {}", count(ages.len() as u64, "disk", "disks"), old(age)),
             None if self.disks_with_files > 0 && self.disks().any(|place| !place.problem.is_empty()) => {

@@ -59,13 +59,13 @@ fn none_on_disks(backups: &Backups) -> Option<Finding> {
 
 /// Other disks are current. A place that is only slow, as with its first backup, leaves the cluster healthy.
 fn late_disks(backups: &Backups) -> Option<Finding> {
-    let late = Vec::from_iter(backups.disks().filter(|place| place.is_late));
+    let late = backups.disks().filter(|place| place.is_late).collect::<Vec<_>>();
     if late.is_empty() {
         return None;
     }
-    let all = Vec::from_iter(late.iter().map(|place| place.name()));
+    let all = late.iter().map(|place| place.name()).collect::<Vec<_>>();
     let title =
-        format!("the backup on {} is late", names(&BTreeSet::from_iter(all.iter().map(String::as_str))));
+        format!("the backup on {} is late", names(&all.iter().map(String::as_str).collect::<BTreeSet<_>>()));
     let text = with_problem(&title, late.iter().copied());
     let finding = Finding::degraded(Kind::BackupLate, text, format!("`{STATUS}` shows each place"))
         .degrading_only_if(late.iter().any(|place| !place.problem.is_empty()))

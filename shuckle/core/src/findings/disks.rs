@@ -22,7 +22,7 @@ const USED_AGAIN: &str = "they are used again without a command";
 pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
     let mut found = Vec::from_iter(none_usable(map));
     let mut rule = |select: fn(&BlockServiceInfo) -> bool, describe: fn(&[&BlockServiceInfo]) -> Finding| {
-        let disks = Vec::from_iter(map.block_services.iter().filter(|info| select(info)));
+        let disks = map.block_services.iter().filter(|info| select(info)).collect::<Vec<_>>();
         if disks.is_empty() {
             return;
         }
@@ -236,7 +236,7 @@ fn may_keep_erased_blocks(buckets: &[&BlockServiceInfo]) -> Finding {
 fn bad_blocks(map: &ClusterMapReply) -> Option<Finding> {
     // The finding about lost data covers the blocks that cannot be rebuilt.
     let repairable = |info: &BlockServiceInfo| info.reported_blocks.saturating_sub(info.lost_blocks.into());
-    let disks = Vec::from_iter(map.block_services.iter().filter(|info| repairable(info) > 0));
+    let disks = map.block_services.iter().filter(|info| repairable(info) > 0).collect::<Vec<_>>();
     let blocks = disks.iter().map(|info| repairable(info)).reduce(u64::saturating_add)?;
     let title = format!("{} reported missing or corrupt", count(blocks, "block was", "blocks were"));
     let advice = format!("the janitor repairs them: `{WATCH}` shows the progress");
@@ -274,7 +274,7 @@ fn replaced_host(map: &ClusterMapReply, name: &str) -> Option<Finding> {
 /// The disks in a failure domain with the host's name, or at an address that no other host has.
 fn disks_of<'a>(map: &'a ClusterMapReply, name: &str) -> Vec<&'a BlockServiceInfo> {
     let (own, others): (Vec<_>, Vec<_>) = map.stores.iter().partition(|store| store.host == name);
-    let mut addresses = BTreeSet::from_iter(own.iter().map(|store| host(&store.address)));
+    let mut addresses = own.iter().map(|store| host(&store.address)).collect::<BTreeSet<_>>();
     for store in others {
         addresses.remove(host(&store.address));
     }
@@ -311,5 +311,5 @@ pub(super) fn places(disks: &[&BlockServiceInfo]) -> String {
 
 /// As arguments of a command.
 pub(super) fn ids(disks: &[&BlockServiceInfo]) -> String {
-    Vec::from_iter(disks.iter().map(|info| BlockServiceId(info.id).to_string())).join(" ")
+    disks.iter().map(|info| BlockServiceId(info.id).to_string()).collect::<Vec<_>>().join(" ")
 }

@@ -16,7 +16,7 @@ const AGES: &str = "Existing files then count as that much older for retention a
 
 pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let doubts = doubt::all(map);
-    let mut found = Vec::from_iter(doubts.iter().filter_map(|&doubt| of(map, doubt)));
+    let mut found = doubts.iter().filter_map(|&doubt| of(map, doubt)).collect::<Vec<_>>();
     if !doubts.iter().any(|doubt| matches!(doubt, Doubt::Leap(_))) {
         found.extend(single_leaps(map));
     }
@@ -146,7 +146,7 @@ fn unreviewed(doubt: Doubt, restore: pb::UnreviewedRestore) -> Finding {
 /// The other hosts vouch for the cluster's time, so nothing waits.
 fn single_leaps(map: &pb::ClusterMapReply) -> impl Iterator<Item = Finding> {
     let leapt = map.stores.iter().filter(|store| store.alive && store.clock_leap_seconds != 0);
-    let by_host = BTreeMap::from_iter(leapt.map(|store| (&store.host, store.clock_leap_seconds)));
+    let by_host = leapt.map(|store| (&store.host, store.clock_leap_seconds)).collect::<BTreeMap<_, _>>();
     by_host.into_iter().map(|(host, seconds)| {
         let text = format!(
             "the clock of host {host} has jumped {}: it goes by the time of the others",

@@ -36,7 +36,8 @@ fn low_parity(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding>
         shape.spare_drives() >= hardware.goal(shape.pool()).parity
             && (is_away || can_improve(shape, hardware))
     };
-    let weak = Vec::from_iter(shapes(map).filter(|(shape, _)| hardware.is_weak(shape) && !is_told(shape)));
+    let weak =
+        shapes(map).filter(|(shape, _)| hardware.is_weak(shape) && !is_told(shape)).collect::<Vec<_>>();
     let (weakest, _) = weak.iter().min_by_key(|(shape, _)| shape.spare_drives())?;
     let spans = weak.iter().map(|(_, spans)| *spans).fold(0, u64::saturating_add);
     let title = format!("{} too little redundancy", count(spans, "span has", "spans have"));
@@ -89,7 +90,7 @@ fn shortfall(lower: Protection, higher: Protection) -> String {
 
 /// Disks that were written off, if the others are too few for the target. Disks that are only down have their own finding.
 fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
-    let gone = Vec::from_iter(map.block_services.iter().filter(|info| flags::is_written_off(info.flags)));
+    let gone = map.block_services.iter().filter(|info| flags::is_written_off(info.flags)).collect::<Vec<_>>();
     let pool = hardware.default_pool();
     let now = hardware.protection(pool, 0);
     let goal = hardware.goal(pool);
@@ -110,11 +111,11 @@ fn written_off(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding
 
 /// 0.5.0 closed disks for good after they had been away, and lowered the redundancy to what the others allowed.
 fn closed_before_upgrade(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
-    let closed = Vec::from_iter(map.block_services.iter().filter(|info| info.was_closed_before_upgrade));
+    let closed = map.block_services.iter().filter(|info| info.was_closed_before_upgrade).collect::<Vec<_>>();
     if closed.is_empty() {
         return None;
     }
-    let ids = Vec::from_iter(closed.iter().map(|info| info.id));
+    let ids = closed.iter().map(|info| info.id).collect::<Vec<_>>();
     let with_them = Hardware::of(&targets::with_flags(map, &ids, 0, flags::DECOMMISSIONED));
     let pool = with_them.default_pool();
     let now = hardware.goal(pool);

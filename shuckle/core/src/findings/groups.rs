@@ -105,7 +105,8 @@ fn replicas(view: &View<'_>) -> Vec<Finding> {
             fewer.entry(Missing::among(view, voters)).or_default().push(group);
         }
     }
-    let mut found = Vec::from_iter(lost.into_iter().map(|(missing, groups)| quorum_lost(&groups, missing)));
+    let mut found =
+        lost.into_iter().map(|(missing, groups)| quorum_lost(&groups, missing)).collect::<Vec<_>>();
     if !leaderless.is_empty() {
         found.push(no_leader(&leaderless));
     }
@@ -135,7 +136,7 @@ impl<'a> Missing<'a> {
 
     /// `hosts b, c`.
     fn text(&self) -> String {
-        let mut hosts = Vec::from_iter(self.hosts.iter().map(|&host| host.to_owned()));
+        let mut hosts = self.hosts.iter().map(|&host| host.to_owned()).collect::<Vec<_>>();
         hosts.extend(self.unknown.iter().map(|&id| format!("of store {}", StoreId(id))));
         let word = if hosts.len() == 1 { "host" } else { "hosts" };
         format!("{word} {}", hosts.join(", "))

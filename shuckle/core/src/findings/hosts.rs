@@ -32,7 +32,7 @@ it catches up by itself when it is back. If it stays unreachable, its replicas m
 of them";
 
 pub(super) fn find(view: &View<'_>, hosts: &[HostSummary]) -> Vec<Finding> {
-    let mut found = Vec::from_iter(view.map.stores.iter().filter_map(store_problem));
+    let mut found = view.map.stores.iter().filter_map(store_problem).collect::<Vec<_>>();
     let down = hosts.iter().filter(|host| host.stores_alive < host.stores);
     found.extend(down.map(|host| unreachable(view, host)));
     found.extend(clock_ahead(view.map));
@@ -61,7 +61,7 @@ fn unreachable(view: &View<'_>, host: &HostSummary) -> Finding {
         None | Some(0) => "since the registry elected its leader".to_owned(),
         Some(seen) => format!("for {}", duration(Time(view.map.now).since(Time(seen)).as_secs())),
     };
-    let services = Vec::from_iter(silent.iter().map(|info| kind_name(info.kind())));
+    let services = silent.iter().map(|info| kind_name(info.kind())).collect::<Vec<_>>();
     let text = format!("host {name} unreachable {since}: {}", services.join(", "));
     let are_replaced = silent.iter().all(|old| alive.iter().any(|new| new.kind == old.kind));
     let finding = if are_replaced {
@@ -89,7 +89,7 @@ fn unreachable(view: &View<'_>, host: &HostSummary) -> Finding {
 /// Whether a group with too few voters wants one of the stores, which has no vote in it. `eggsctl recover`
 /// leaves the lost hosts like that.
 fn has_lost_votes(map: &pb::ClusterMapReply, stores: &[&pb::StoreInfo]) -> bool {
-    let stores = BTreeSet::from_iter(stores.iter().map(|info| info.id));
+    let stores = stores.iter().map(|info| info.id).collect::<BTreeSet<_>>();
     // The members of a group are unknown until its leader reports them. Groups that only move to another host
     // keep their voters meanwhile.
     let lacks_voters =

@@ -16,7 +16,7 @@ const WRITES_FAIL: &str = "writes fail when the disks are full";
 
 pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let classes = Capacity::by_class(map);
-    let mut full = Vec::from_iter(classes.iter().filter_map(|(&class, space)| nearly_full(class, space)));
+    let mut full = classes.iter().filter_map(|(&class, space)| nearly_full(class, space)).collect::<Vec<_>>();
     full.extend(little_storable(map).filter(|found| found.kind == Kind::Full || full.is_empty()));
     // Disks near their limit report less room, so that finding comes first.
     block_limit(map).into_iter().chain(full).chain(metadata_full(map)).collect()
@@ -27,7 +27,7 @@ fn block_limit(map: &pb::ClusterMapReply) -> Option<Finding> {
     let is_near = |info: &&pb::BlockServiceInfo| {
         flags::writable(info.flags) && left(info) < info.blocks_max / NEARLY_FULL_PARTS
     };
-    let near = Vec::from_iter(map.block_services.iter().filter(is_near));
+    let near = map.block_services.iter().filter(is_near).collect::<Vec<_>>();
     let fullest = near.iter().min_by_key(|info| left(info))?;
     let title = disks::title(&near, "near the limit of blocks");
     let (blocks, most) = (thousands(fullest.blocks), thousands(fullest.blocks_max));
@@ -63,7 +63,8 @@ fn little_storable(map: &pb::ClusterMapReply) -> Option<Finding> {
         Err(Shortage::Room(_)) => {
             let mut text =
                 format!("the cluster is full: too few drives have room for a large file ({left} is left)");
-            let filled = Vec::from_iter(map.block_services.iter().filter(|info| is_filled_by_others(info)));
+            let filled =
+                map.block_services.iter().filter(|info| is_filled_by_others(info)).collect::<Vec<_>>();
             if !filled.is_empty() {
                 let places = disks::places(&filled);
                 text.push_str(&format!("; other files use most of the space or all inodes of {places}"));
@@ -101,8 +102,12 @@ fn lacks_room(kind: Kind, text: String) -> Finding {
 
 /// A full store also reports a problem of its own, and that degrades the cluster.
 fn metadata_full(map: &pb::ClusterMapReply) -> Option<Finding> {
-    let hosts =
-        BTreeSet::from_iter(map.stores.iter().filter(|store| store.full).map(|store| store.host.as_str()));
+    let hosts = map
+        .stores
+        .iter()
+        .filter(|store| store.full)
+        .map(|store| store.host.as_str())
+        .collect::<BTreeSet<_>>();
     if hosts.is_empty() {
         return None;
     }

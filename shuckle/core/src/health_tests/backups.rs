@@ -214,7 +214,7 @@ fn a_backup_has_all_rows_in_pages_and_no_key() {
     registry.change(&add_user("ann"));
     registry.change(&Op::Invite(pb::Invite { number_hash: vec![1; 32].into() }));
     let (backup, pages) = registry.backup();
-    let tags = Vec::from_iter(backup.iter().map(|(key, _)| key[0]));
+    let tags = backup.iter().map(|(key, _)| key[0]).collect::<Vec<_>>();
     assert_eq!((&tags[..], pages), (&b"BBBBBBBBBMU"[..], 1));
     assert!(schema::block_services(&backup).unwrap().iter().all(|(_, row)| row.key.is_empty()));
 
@@ -367,7 +367,7 @@ fn reports_reach_the_map_and_change_its_version_only_with_news() {
 fn a_janitor_gets_some_minutes_after_each_start() {
     let found = |registry: &Registry| {
         let kinds = findings::of(&registry.map()).into_iter().map(|finding| finding.kind);
-        Vec::from_iter(kinds.filter(|kind| matches!(kind, Kind::BackupLate | Kind::BackupOverdue)))
+        kinds.filter(|kind| matches!(kind, Kind::BackupLate | Kind::BackupOverdue)).collect::<Vec<_>>()
     };
     let mut registry = cluster();
     registry.pass(OVERDUE_AFTER);

@@ -130,7 +130,7 @@ fn disks_keep_their_drives_while_some_are_missing_after_a_restart() {
             pb::BlockServiceReport { failure_domain: "a".to_owned(), device, ..report(id) }
         };
         registry.ok(&disks("a:1", (1..).zip(devices).map(disk).collect()));
-        Vec::from_iter(registry.map().block_services[..3].iter().map(pb::BlockServiceInfo::drive))
+        registry.map().block_services[..3].iter().map(pb::BlockServiceInfo::drive).collect::<Vec<_>>()
     };
     assert_eq!(start(1, [5, 5, 5]), [1, 2, 3], "on one device, each directory counts");
     assert_eq!(start(2, [6, 0, 6]), [1, 2, 3]);

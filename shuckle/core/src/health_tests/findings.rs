@@ -379,7 +379,7 @@ fn every_planted_fault_is_found() {
     for fault in FAULTS {
         assert_found(map.clone(), fault);
     }
-    assert_eq!(BTreeSet::from_iter(FAULTS.iter().map(|fault| &fault.0)), BTreeSet::from_iter(KINDS));
+    assert_eq!(FAULTS.iter().map(|fault| &fault.0).collect::<BTreeSet<_>>(), BTreeSet::from_iter(KINDS));
 }
 
 #[test]
@@ -425,7 +425,7 @@ fn backups_that_keep_up_are_no_finding() {
 fn status_keeps_its_released_kinds() {
     let mut map = healthy();
     map.stores[..2].iter_mut().for_each(|store| store.alive = false);
-    let kinds = Vec::from_iter(summarize(&map).reasons.iter().map(|reason| reason.kind));
+    let kinds = summarize(&map).reasons.iter().map(|reason| reason.kind).collect::<Vec<_>>();
     assert_eq!(kinds, [Kind::QuorumLost, Kind::HostDown, Kind::HostDown]);
 }
 
@@ -519,7 +519,7 @@ fn an_even_or_small_load_is_no_finding() {
 #[test]
 fn a_shard_is_hot_after_two_busy_minutes_and_logs_nothing() {
     let mut registry = Registry::three(Duration::ZERO);
-    let mut beat = Beat::new(11, StoreShard, "a").led(&Vec::from_iter(0..256), 1, &[11, 12, 13]);
+    let mut beat = Beat::new(11, StoreShard, "a").led(&(0..256).collect::<Vec<_>>(), 1, &[11, 12, 13]);
     beat.0.led[7].busiest_directory = 0x2a;
     let mut after_a_minute = |requests: u64| {
         registry.pass(Duration::from_secs(60));

@@ -65,7 +65,7 @@ fn start(backup: &MemoryTable, restored: &Restored) -> Registry {
 /// The heartbeats of a host. The stores of the host `n` lead all groups, and the others get ids from `first` on.
 fn beat_host(registry: &mut Registry, host: &str, first: u64) {
     for (id, kind) in STORES {
-        let groups = Vec::from_iter(crate::groups_of(kind).map(|group| u32::from(group.0)));
+        let groups = crate::groups_of(kind).map(|group| u32::from(group.0)).collect::<Vec<_>>();
         let mut beat = match host {
             "n" => Beat::new(id, kind, host).led(&groups, 1, &[id]),
             _ => Beat::new(first + id, kind, host),
@@ -210,12 +210,12 @@ fn work_that_may_be_after_the_cut_is_done_again() {
     }
 
     let new = start(&old.backup().0, &new_cluster(cut, 1)).table;
-    let pins = Vec::from_iter(schema::pins(&new).unwrap().into_iter().map(|pin| (pin.name, pin.instant)));
+    let pins = schema::pins(&new).unwrap().into_iter().map(|pin| (pin.name, pin.instant)).collect::<Vec<_>>();
     assert_eq!(pins, [("after".to_owned(), cut), ("before".to_owned(), cut - 1)]);
     assert_eq!(schema::exports(&new).unwrap(), [pb::Export { complete_at: cut, ..export }]);
     assert_eq!(schema::areas(&new).unwrap()[0].state(), pb::AreaState::Marking);
     assert_eq!(schema::jobs(&new).unwrap()[0].progress, None);
-    let handovers = Vec::from_iter(schema::handovers(&new).unwrap().iter().map(pb::Handover::state));
+    let handovers = schema::handovers(&new).unwrap().iter().map(pb::Handover::state).collect::<Vec<_>>();
     assert_eq!(handovers, [pb::HandoverState::HandoverRunning]);
 }
 

@@ -139,7 +139,7 @@ fn damage_outlasts_a_restart_and_too_much_of_it_starts_a_scrub() {
     assert_eq!(registry.update_damage(vec![bad(1, 1)], Vec::new()), []);
     assert_eq!((registry.finding_of(Kind::DataLost), registry.first_disk().scrub), (None, None));
 
-    let blocks = Vec::from_iter((1..=REPORTED_PER_SERVICE_MAX as u64 + 1).map(|block| bad(1, block)));
+    let blocks = (1..=REPORTED_PER_SERVICE_MAX as u64 + 1).map(|block| bad(1, block)).collect::<Vec<_>>();
     for blocks in blocks.chunks(100) {
         registry.ok(&Op::ReportBlocks(pb::ReportBlocks { blocks: blocks.to_vec() }));
     }

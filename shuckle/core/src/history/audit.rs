@@ -130,7 +130,7 @@ fn purge_to_extend(
     let (rows, _) = ring.page::<pb::AuditEntry>(view, 0, MERGED_WITHIN)?;
     let numbered = (1..=ring.newest(view)?).rev().zip(rows);
     let recent = numbered.filter(|(_, row)| time.since(Time(row.at)) < PURGE_BURST);
-    let purges = Vec::from_iter(recent.filter(|(_, row)| row.purged > 0 && row.user == entry.user));
+    let purges = recent.filter(|(_, row)| row.purged > 0 && row.user == entry.user).collect::<Vec<_>>();
     if purges.len() < PURGES_APART {
         return Ok(None);
     }
@@ -143,7 +143,7 @@ fn common_path(one: &str, other: &str) -> String {
         return if other.starts_with('/') { other } else { one }.to_owned();
     }
     let same = one.split('/').zip(other.split('/')).take_while(|(one, other)| one == other);
-    let path = Vec::from_iter(same.map(|(name, _)| name)).join("/");
+    let path = same.map(|(name, _)| name).collect::<Vec<_>>().join("/");
     if path.is_empty() { "/".to_owned() } else { path }
 }
 
@@ -212,8 +212,8 @@ mod tests {
             let entry = pb::AuditEntry { is_by_grant: !of_admins.contains(&id), ..Default::default() };
             store(&mut tx, Time(1), entry).unwrap();
         }
-        let ids = Vec::from_iter(listed(&tx, 500).iter().map(|entry| entry.id));
-        assert_eq!(ids, Vec::from_iter((5..=last).rev().chain([1])));
+        let ids = listed(&tx, 500).iter().map(|entry| entry.id).collect::<Vec<_>>();
+        assert_eq!(ids, (5..=last).rev().chain([1]).collect::<Vec<_>>());
     }
 
     #[test]
@@ -234,7 +234,7 @@ mod tests {
         for path in ["/later", "/last"] {
             purge("ann", path, Time(1).saturating_add(PURGE_BURST));
         }
-        let objects = Vec::from_iter(listed(&tx, 3).into_iter().map(|entry| entry.object));
+        let objects = listed(&tx, 3).into_iter().map(|entry| entry.object).collect::<Vec<_>>();
         assert_eq!(objects[..5], ["/last", "/later", "/b", "/tree (95 names)", "/tree/below/6"]);
         assert_eq!(objects.len(), PURGES_APART + 3);
     }

@@ -104,11 +104,11 @@ impl Found {
 
 /// The problems of the map. `open` are those that are stored.
 pub(super) fn find(map: &pb::ClusterMapReply, open: &Problems) -> Problems {
-    let by_id = BTreeMap::from_iter(map.block_services.iter().map(|info| (info.id, info)));
+    let by_id = map.block_services.iter().map(|info| (info.id, info)).collect::<BTreeMap<_, _>>();
     let still_empty = still_empty(map, open);
     let mut found = Found::default();
     for finding in findings::of(map) {
-        let disks = Vec::from_iter(finding.disks.iter().filter_map(|id| by_id.get(&id.0).copied()));
+        let disks = finding.disks.iter().filter_map(|id| by_id.get(&id.0).copied()).collect::<Vec<_>>();
         match finding.reason_kind {
             Kind::NewLeader | Kind::CheckingShards => continue,
             Kind::HostDown => found.of_hosts(&finding, Warning),
@@ -168,7 +168,7 @@ pub(super) fn ending(problem: &pb::ClusterEvent, map: &pb::ClusterMapReply, pres
         }
     } else if !host.is_empty() {
         let stores = map.stores.iter().filter(|info| info.host == *host && info.alive);
-        let draining = BTreeSet::from_iter(stores.map(|info| info.draining));
+        let draining = stores.map(|info| info.draining).collect::<BTreeSet<_>>();
         match (is(&[Kind::HostDown]), draining.is_empty()) {
             (_, true) => format!("host {host} has left the cluster"),
             (true, false) => format!("host {host} is back"),

@@ -54,7 +54,7 @@ impl Devices {
             devices.entry(device).or_default().push(disk);
         }
         let stores = map.stores.iter().filter(|store| store.alive || store.device != 0);
-        let of_metadata = BTreeSet::from_iter(stores.map(|store| store.device));
+        let of_metadata = stores.map(|store| store.device).collect::<BTreeSet<_>>();
         let is_in_one = of_metadata.len() == 1 && !of_metadata.contains(&0);
         let is_single = map.replicas == 1;
         let beside_metadata = || of_metadata.iter().filter_map(|&device| devices.get(&Ok(device)));
@@ -121,8 +121,8 @@ fn spare<'a>(shape: &pb::Shape, devices: impl IntoIterator<Item = &'a Device<'a>
     let [mut domains, mut drives, mut disks] = [const { Vec::new() }; 3];
     for device in devices {
         let of_pool = || device.iter().filter(|disk| shape.pool().has(disk.storage_class));
-        domains.push(BTreeSet::from_iter(of_pool().map(|disk| &disk.failure_domain)).len());
-        drives.push(BTreeSet::from_iter(of_pool().map(|disk| disk.drive())).len());
+        domains.push(of_pool().map(|disk| &disk.failure_domain).collect::<BTreeSet<_>>().len());
+        drives.push(of_pool().map(|disk| disk.drive()).collect::<BTreeSet<_>>().len());
         disks.push(of_pool().count());
     }
     let mut sizes = [domains, drives, disks];

@@ -83,7 +83,7 @@ fn measure(setup: &Setup, report: &mut Report, cluster: &Cluster, input: &Input)
         mean_rows(report, &places);
     }
     if setup.wants(data_sets::ROW) {
-        let mut durable = Vec::from_iter(places.iter_mut().filter(|place| place.suffix != FSYNC));
+        let mut durable = places.iter_mut().filter(|place| place.suffix != FSYNC).collect::<Vec<_>>();
         data_sets::measure(&mut durable, input, setup.runs)?;
         for job in data_sets::SETS.as_flattened() {
             rows(report, &places, job.row, data_sets::PROCESSES);
@@ -91,7 +91,7 @@ fn measure(setup: &Setup, report: &mut Report, cluster: &Cluster, input: &Input)
     }
     if setup.wants(reads::ROW) {
         // Both mounts read alike.
-        let mut readers = Vec::from_iter(places.iter_mut().filter(|place| place.suffix != FSYNC));
+        let mut readers = places.iter_mut().filter(|place| place.suffix != FSYNC).collect::<Vec<_>>();
         reads::measure(&mut readers, input, setup.jobs.read_files, setup.runs)?;
         rows(report, &places, reads::ROW, reads::PROCESSES);
     }
@@ -141,7 +141,7 @@ fn take_turns(places: &mut [Place], input: &Input, rounds: u32) -> Result<()> {
 fn rows(report: &mut Report, places: &[Place], row: &str, clients: u32) {
     for place in places.iter().filter(|place| !place.runs(row).is_empty()) {
         let (runs, suffix) = (place.runs(row), &place.suffix);
-        let times = Vec::from_iter(runs.iter().map(|run| run.time));
+        let times = runs.iter().map(|run| run.time).collect::<Vec<_>>();
         report.row(format!("{row}{suffix}"), clients, "s/job", &times);
         if let Some(ratios) = ratios(place, places, row) {
             report.row(format!("{row}{suffix}_ratio"), clients, RATIO, &samples(ratios));
@@ -176,7 +176,7 @@ fn ratios(own: &Place, places: &[Place], row: &str) -> Option<Vec<f64>> {
     }
     let against = |peer: &Place| {
         let rounds = peer.runs(row).iter().zip(own.runs(row));
-        Vec::from_iter(rounds.map(|(peer, own)| peer.time.value / own.time.value))
+        rounds.map(|(peer, own)| peer.time.value / own.time.value).collect::<Vec<_>>()
     };
     let peers = places.iter().filter(|place| matches!(place.kind, Kind::Peer));
     peers.map(against).min_by(|one, other| median(one).total_cmp(&median(other)))
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn the_mean_is_of_one_round() {
         let means = geometric_means(&[vec![1.0, 0.5], vec![4.0, 2.0]]);
-        assert_eq!(Vec::from_iter(means.iter().map(|mean| (mean * 1e6).round())), [2e6, 1e6]);
+        assert_eq!(means.iter().map(|mean| (mean * 1e6).round()).collect::<Vec<_>>(), [2e6, 1e6]);
     }
 
     #[test]

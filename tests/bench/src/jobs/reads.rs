@@ -60,7 +60,7 @@ fn name(number: u64) -> String {
 
 /// All names, shuffled, in lines.
 fn order(files: u64, random: &mut ChaCha8Rng) -> String {
-    let mut names = Vec::from_iter((0..files).map(name));
+    let mut names = (0..files).map(name).collect::<Vec<_>>();
     names.shuffle(random);
     let per_line = (names.len() / PROCESSES as usize).clamp(1, FILES_PER_LINE_MAX);
     names.chunks(per_line).map(|line| line.join(" ") + "\n").collect()
@@ -93,7 +93,7 @@ mod tests {
     fn an_order_has_every_file_once_and_work_for_every_process() {
         for files in [8, 1001, 5000] {
             let order = order(files, &mut ChaCha8Rng::seed_from_u64(1));
-            let names = Vec::from_iter(order.split_whitespace());
+            let names = order.split_whitespace().collect::<Vec<_>>();
             assert_eq!(names.len() as u64, files);
             assert_eq!(BTreeSet::from_iter(names).len() as u64, files);
             assert!(order.lines().count() >= PROCESSES as usize);

@@ -97,7 +97,7 @@ fn in_parallel(workers: usize, count: usize, job: impl Fn(usize) -> Result<()> +
             .try_for_each(&job)
     };
     scope(|scope| {
-        let threads = Vec::from_iter((0..workers).map(|_| scope.spawn(work)));
+        let threads = (0..workers).map(|_| scope.spawn(work)).collect::<Vec<_>>();
         threads.into_iter().try_for_each(|thread| thread.join().ok().context("a client has panicked")?)
     })
 }

@@ -28,7 +28,8 @@ pub struct Eggs {
 impl Eggs {
     /// Also returns the daemons of each host.
     pub fn start(network: &Network, programs: &Path, folder: PathBuf) -> Result<(Eggs, Vec<Vec<Process>>)> {
-        let registry = Vec::from_iter((0..3).map(|host| format!("{}:5000", network.address(host)))).join(",");
+        let registry =
+            (0..3).map(|host| format!("{}:5000", network.address(host))).collect::<Vec<_>>().join(",");
         let eggs = Eggs { programs: programs.to_owned(), folder, registry };
         let mut hosts = Vec::new();
         for host in 0..network.hosts() {
@@ -120,7 +121,7 @@ impl Minio {
     pub fn start(network: &Network, folder: &Path) -> Option<(Minio, Vec<Process>)> {
         Command::new("minio").arg("--version").output().ok()?;
         let hosts = network.hosts();
-        let addresses = Vec::from_iter((0..hosts).map(|host| format!("{}:9000", network.address(host))));
+        let addresses = (0..hosts).map(|host| format!("{}:9000", network.address(host))).collect::<Vec<_>>();
         // Its disks must be a multiple of six. All hosts name the same paths, so each gets its own there.
         let disks = if hosts.is_multiple_of(2) { DISKS } else { 2 };
         let pool = format!("http://10.77.0.{{1...{hosts}}}:9000{}/own/disk{{1...{disks}}}", folder.display());

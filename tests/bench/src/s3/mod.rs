@@ -67,7 +67,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let servers = Servers::start(setup, wanted.copied()).await?;
     for (_, more, measure) in groups() {
         let takes_part = |(system, _): &&(System, _)| System::USUAL.contains(system) || more.contains(system);
-        let mut systems = Vec::from_iter(servers.endpoints.iter().filter(takes_part));
+        let mut systems = servers.endpoints.iter().filter(takes_part).collect::<Vec<_>>();
         for round in 0..setup.runs {
             setup.scratch.fresh("sources")?;
             let mut figures = Vec::new();
@@ -204,7 +204,7 @@ impl Turn<'_> {
         let commands = self.setup.scratch.path().join("commands");
         std::fs::write(
             &commands,
-            String::from_iter((0..count).map(|n| format!("head s3://{prefix}/{}\n", key(n)))),
+            (0..count).map(|n| format!("head s3://{prefix}/{}\n", key(n))).collect::<String>(),
         )?;
         self.time("stat", CLIENTS, "objects/s", || {
             output(endpoint.s5cmd().arg("run").arg(commands)).map(|_| count)

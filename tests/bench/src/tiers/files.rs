@@ -104,7 +104,7 @@ pub fn at_once<T: Send>(
     work: impl Fn(T) -> Result<()> + Sync,
 ) -> Result<()> {
     std::thread::scope(|scope| {
-        let threads = Vec::from_iter(items.into_iter().map(|item| scope.spawn(|| work(item))));
+        let threads = items.into_iter().map(|item| scope.spawn(|| work(item))).collect::<Vec<_>>();
         threads
             .into_iter()
             .try_for_each(|thread| thread.join().unwrap_or_else(|_| Err(anyhow!("a thread failed"))))

@@ -117,7 +117,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     }
     let mut written = Vec::new();
     for (_, needs, systems, measure) in GROUPS.into_iter().filter(|(rows, ..)| setup.wants_any(rows)) {
-        let mut systems = Vec::from_iter(stage.systems.iter().copied().filter(|one| systems.contains(one)));
+        let mut systems =
+            stage.systems.iter().copied().filter(|one| systems.contains(one)).collect::<Vec<_>>();
         stage.proxy.set_rate(0);
         if let Some(files) = needs(sizes).filter(|files| !written.contains(&files.directory)) {
             for &system in &systems {
@@ -230,7 +231,7 @@ impl Turn<'_> {
 
     fn four_hosts(&mut self) -> Result<()> {
         let (files, hosts) =
-            (self.sizes.shared(), Vec::from_iter((0..HOSTS).map(|number| Host { number, ..self.host })));
+            (self.sizes.shared(), (0..HOSTS).map(|number| Host { number, ..self.host }).collect::<Vec<_>>());
         let serving = hosts.iter().filter(|host| host.system == System::Eggs);
         let servers = serving.map(|&host| self.stage.serve(host, None)).collect::<Result<Vec<Server>>>()?;
         let sent = self.sent(files, |turn| turn.stream("four_hosts", &hosts, files).map(drop))?;

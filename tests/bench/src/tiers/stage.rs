@@ -116,7 +116,7 @@ impl Stage<'_> {
     pub fn mounted<T>(&self, hosts: &[Host<'_>], work: impl FnOnce(&[PathBuf]) -> Result<T>) -> Result<T> {
         let places =
             hosts.iter().map(|host| self.setup.scratch.path().join(format!("mount-{}", host.number)));
-        let places = Vec::from_iter(places);
+        let places = places.collect::<Vec<_>>();
         let mounts = hosts.iter().zip(&places).map(|(&host, place)| self.mount(host, place));
         let mounts = mounts.collect::<Result<Vec<Mounted>>>()?;
         let done = guard_all(&places, Box::new(|| work(&places)))?;
@@ -173,7 +173,7 @@ impl Server {
 }
 
 pub fn run(command: &mut Command) -> Result<()> {
-    let words = format!("{} {:?}", command.get_program().display(), Vec::from_iter(command.get_args()));
+    let words = format!("{} {:?}", command.get_program().display(), command.get_args().collect::<Vec<_>>());
     let output = command.output().with_context(|| words.clone())?;
     ensure!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(())

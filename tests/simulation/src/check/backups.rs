@@ -103,7 +103,7 @@ impl Ledger {
     /// Notes garbage that a janitor has listed with a horizon that it has promised to `places`.
     pub fn list(&mut self, blocks: &[pb::GarbageBlock], places: &[BlockServiceId]) -> Result<(), String> {
         let signed = blocks.iter().filter(|block| !block.certificate.is_empty());
-        let blocks = BTreeSet::from_iter(signed.map(|block| (block.block_service, block.block)));
+        let blocks = signed.map(|block| (block.block_service, block.block)).collect::<BTreeSet<_>>();
         for &place in places {
             self.listed.entry(place).or_default().extend(&blocks);
             let mut cuts = self.cuts.get(&place).into_iter().flat_map(BTreeMap::values);

@@ -13,17 +13,17 @@ use crate::world::World;
 pub(crate) fn check(world: &World) -> Result<(), Violation> {
     let map = world.map().ok_or_else(|| Check::Fitted.violated("there is no map"))?;
     let disks = map.block_services.iter().filter(|disk| flags::writable(disk.flags));
-    let domains = BTreeMap::from_iter(disks.map(|disk| (disk.id, &disk.failure_domain)));
+    let domains = disks.map(|disk| (disk.id, &disk.failure_domain)).collect::<BTreeMap<_, _>>();
     let layouts = map.layouts.clone().unwrap_or_default();
     let target = layouts.targets.iter().find(|target| target.storage_class == 0);
     let target = target.ok_or_else(|| Check::Fitted.violated("the registry has no target"))?;
     let losses = layouts.losses.unwrap_or(target.losses);
-    let has_three_domains = BTreeSet::from_iter(domains.values()).len() >= 3 && !target.ignores_domains;
+    let has_three_domains = domains.values().collect::<BTreeSet<_>>().len() >= 3 && !target.ignores_domains;
     for (file, span) in spans_on_disks(world, |_| true)? {
         if span.fit() == pb::Fit::Exact && world.cluster.founder.level() < LEVEL_DRIVES {
             continue;
         }
-        let holders = Vec::from_iter(span.blocks.iter().map(|block| domains.get(&block.block_service)));
+        let holders = span.blocks.iter().map(|block| domains.get(&block.block_service)).collect::<Vec<_>>();
         let is_fatal =
             |domain| holders.iter().filter(|&holder| holder == domain).count() > span.parity as usize;
         if span.parity < losses || has_three_domains && holders.iter().any(is_fatal) {

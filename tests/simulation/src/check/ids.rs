@@ -37,7 +37,7 @@ pub(crate) fn check(world: &mut World, wrong: &mut Vec<String>) {
         let here = with_store!(node, |host| {
             let views =
                 host.store.groups().into_iter().filter_map(|id| Some((id, host.store.local_view(id)?)));
-            Vec::from_iter(views.flat_map(|(id, view)| counters(id, view)))
+            views.flat_map(|(id, view)| counters(id, view)).collect::<Vec<_>>()
         });
         for (counter, value) in here.unwrap_or_default() {
             let highest = last.entry(counter).or_default();

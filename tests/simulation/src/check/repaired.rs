@@ -60,7 +60,7 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
         .unwrap_or_default()
         .into_iter()
         .filter(|info| info.scrub.is_some());
-    let returned = BTreeSet::from_iter(scrubbed.map(|info| info.id));
+    let returned = scrubbed.map(|info| info.id).collect::<BTreeSet<_>>();
     for disk in disks.values().filter(|disk| !returned.contains(&disk.identity.service.0)) {
         unknown(disk, facts, wrong);
     }

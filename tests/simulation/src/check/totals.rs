@@ -115,9 +115,13 @@ pub(crate) fn check(world: &World, is_worked_off: bool, wrong: &mut Vec<String>)
         }
     }
     // Other planted bugs make loops, and the check of the tree finds those.
-    let owners = Vec::from_iter(
-        rows.owned.values().flatten().map(|(target, _)| *target).filter(|target| target.is_directory()),
-    );
+    let owners = rows
+        .owned
+        .values()
+        .flatten()
+        .map(|(target, _)| *target)
+        .filter(|target| target.is_directory())
+        .collect::<Vec<_>>();
     if BTreeSet::from_iter(&owners).len() == owners.len()
         && rows.recount(world, InodeId::ROOT, wrong).1
         && is_worked_off

@@ -139,7 +139,7 @@ impl Calls {
         ranges: &[(InodeId, Range<u64>)],
         until: u64,
     ) -> Result<Vec<u8>, FileError> {
-        let files = Vec::from_iter(ranges.iter().map(|(file, _)| *file));
+        let files = ranges.iter().map(|(file, _)| *file).collect::<Vec<_>>();
         loop {
             let extents = self.ask_catalog(catalog, &files, until, |known| known.extents(ranges, usize::MAX));
             match self.read_extents(&extents.await?).await {
@@ -151,10 +151,13 @@ impl Calls {
     }
 
     async fn read_extents(&self, extents: &[Extent]) -> Result<Vec<u8>, FileError> {
-        let mut contents = Vec::from_iter(extents.iter().map(|extent| match extent {
-            Extent::Hole(length) => vec![Bytes::from(vec![0; *length as usize])],
-            Extent::Stored(_) => Vec::new(),
-        }));
+        let mut contents = extents
+            .iter()
+            .map(|extent| match extent {
+                Extent::Hole(length) => vec![Bytes::from(vec![0; *length as usize])],
+                Extent::Stored(_) => Vec::new(),
+            })
+            .collect::<Vec<_>>();
         for read in reads(extents) {
             read.distribute(&[self.read_of_span(&read.bytes).await?], &mut contents);
         }

@@ -256,7 +256,7 @@ impl Janitor {
         // At the end of a run, an admin removes the dead disks that the gate waits for.
         let waits =
             verdict.outlooks.iter().filter(|outlook| outlook.hold() == pb::RepairHold::NothingToRebuild);
-        let dead = Vec::from_iter(waits.map(|outlook| BlockServiceId(outlook.block_service)));
+        let dead = waits.map(|outlook| BlockServiceId(outlook.block_service)).collect::<Vec<_>>();
         if self.thorough && !dead.is_empty() {
             self.calls.decommission(&dead, false).await;
             self.calls.refresh().await;

@@ -55,7 +55,7 @@ impl Workload {
 
     /// A run with the bug against a need has only that need, so no other can catch the bug.
     fn some_need(&self) -> Need {
-        let needs = Vec::from_iter(Need::ALL.into_iter().filter(|&need| Bug::against(need).is_some()));
+        let needs = Need::ALL.into_iter().filter(|&need| Bug::against(need).is_some()).collect::<Vec<_>>();
         let planted = needs.iter().find(|&&need| self.port().cluster.bug == Bug::against(need));
         *planted.unwrap_or_else(|| &needs[self.port().below(needs.len())])
     }

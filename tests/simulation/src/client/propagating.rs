@@ -26,7 +26,7 @@ pub(super) struct Propagator {
 impl Propagator {
     /// Returns how much was unpropagated in the shards of `share`.
     pub async fn round(&mut self, calls: &Calls, share: Share, until: u64) -> Result<usize, GaveUp> {
-        let mut left = BTreeSet::from_iter(calls.port.cluster.shards());
+        let mut left = calls.port.cluster.shards().collect::<BTreeSet<_>>();
         left.retain(|&shard| share.owns(shard));
         let mut found = 0;
 

@@ -88,7 +88,7 @@ impl Calls {
     /// The proofs, if all blocks were written.
     async fn write_once_each(&self, blocks: Vec<WriteBlock>, span: &Encoded) -> Option<Vec<Bytes>> {
         let tags =
-            Vec::from_iter(blocks.iter().map(|block| self.send_pieces(block, span.slices(block.index))));
+            blocks.iter().map(|block| self.send_pieces(block, span.slices(block.index))).collect::<Vec<_>>();
         let mut proofs = Vec::new();
         for tag in tags {
             proofs.push(match tag {

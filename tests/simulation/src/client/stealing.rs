@@ -52,7 +52,7 @@ impl Workload {
         let Some(lock) = longest_of(&all).map(pb::Pin::lock_text) else {
             return Some(without_locks(&[], all.purge_fence));
         };
-        let locked = Vec::from_iter(all.pins.iter().filter(|pin| pin.is_locked()).cloned());
+        let locked = all.pins.iter().filter(|pin| pin.is_locked()).cloned().collect::<Vec<_>>();
         let name = self.dead_name(directory, entry, &locked).await?;
         let mut version = Version { name, older: Vec::new(), file: None, other_links: 0 };
         let mut newer = entry.clone();

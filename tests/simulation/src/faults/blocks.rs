@@ -38,7 +38,7 @@ impl World {
     pub(super) fn change_drives(&mut self) {
         let disks = self.map().map(|map| map.block_services).unwrap_or_default();
         let staying =
-            Vec::from_iter(disks.iter().filter(|disk| flags::writable(disk.flags)).map(|disk| disk.id));
+            disks.iter().filter(|disk| flags::writable(disk.flags)).map(|disk| disk.id).collect::<Vec<_>>();
         match self.kernel.rng.random_range(0..10) {
             0..3 if staying.len() > 3 => {
                 let block_services = vec![staying[self.kernel.rng.random_range(0..staying.len())]];

@@ -85,7 +85,7 @@ impl World {
 
     /// A host whose date is off from the others' does not lead (CO-12).
     fn leader(&mut self) -> &mut GuardedClock {
-        let mut clocks = Vec::from_iter(self.hosts.iter_mut().map(|host| &mut host.clock));
+        let mut clocks = self.hosts.iter_mut().map(|host| &mut host.clock).collect::<Vec<_>>();
         clocks.sort_by_key(|clock| clock.date());
         clocks.swap_remove(clocks.len() / 2)
     }

@@ -201,7 +201,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<World, &'static str> {
         queued: 0,
     };
     let has_holders = seed.is_multiple_of(2);
-    let mut writers = Vec::from_iter((0..8 << (seed % 3)).map(|_| Writer::default()));
+    let mut writers = (0..8 << (seed % 3)).map(|_| Writer::default()).collect::<Vec<_>>();
     for _ in 0..TICKS {
         world.advance();
         if world.used > quota().ceiling().bytes {

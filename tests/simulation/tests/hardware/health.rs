@@ -165,8 +165,11 @@ impl Site {
         let is_whole = self.rack.disks.iter().all(|disk| disk.flags == 0 && !disk.read_only);
         self.registry().restart();
         self.plug_in_new_drive();
-        let sizes =
-            Vec::from_iter(self.intended.iter().map(|&id| self.rack.disks[id as usize - 1].capacity_bytes));
+        let sizes = self
+            .intended
+            .iter()
+            .map(|&id| self.rack.disks[id as usize - 1].capacity_bytes)
+            .collect::<Vec<_>>();
         let after = self.can_store();
         if sizes.len() == 2 && sizes[0] == sizes[1] {
             self.target = 1;
@@ -201,7 +204,7 @@ impl Site {
         let map = self.rack.map();
         let limits = Limits { after: Some(Duration::ZERO), ..Limits::default() };
         let verdict = gate::write_offs(&mut Watch::default(), &map, &BTreeSet::new(), &limits, Time(1));
-        let block_services = Vec::from_iter(verdict.give_up.iter().map(|disk| disk.0));
+        let block_services = verdict.give_up.iter().map(|disk| disk.0).collect::<Vec<_>>();
         if !block_services.is_empty() {
             let working = map.block_services.iter().filter(|disk| flags::writable(disk.flags)).count();
             assert!(working >= 2, "JA-20: nothing can be rebuilt on {working} drives");
@@ -260,7 +263,7 @@ impl Site {
         let good = span
             .all_blocks()
             .filter(|block| self.rack.disk(block).flags == 0 && !self.broken.contains(&block.block));
-        let drives = BTreeSet::from_iter(good.map(|block| block.block_service));
+        let drives = good.map(|block| block.block_service).collect::<BTreeSet<_>>();
         drives.len() as i64 - i64::from(span.blocks.as_ref().unwrap().data)
     }
 
@@ -320,7 +323,7 @@ impl Site {
         self.check();
         let map = self.map();
         let in_use = map.block_services.iter().filter(|disk| flags::writable(disk.flags)).map(|disk| disk.id);
-        assert_eq!(BTreeSet::from_iter(in_use), self.intended);
+        assert_eq!(in_use.collect::<BTreeSet<_>>(), self.intended);
         assert_eq!(self.reasons(), BTreeMap::new());
         let claimed = self.can_store().bytes;
         let size = 4 * LARGE;

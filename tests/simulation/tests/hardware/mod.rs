@@ -133,7 +133,7 @@ impl Rack {
     /// Tries all ways to lose this many of the parts that have a block.
     fn survives(&self, blocks: &pb::Blocks, part: Part, count: u32) -> bool {
         let parts =
-            Vec::from_iter(BTreeSet::from_iter(blocks.blocks.iter().map(|block| part(self.disk(block)))));
+            Vec::from_iter(blocks.blocks.iter().map(|block| part(self.disk(block))).collect::<BTreeSet<_>>());
         let mut losses = (0u32..1 << parts.len()).filter(|lost| lost.count_ones() <= count);
         losses.all(|lost| {
             self.is_readable(blocks, &|disk| lost >> parts.binary_search(&part(disk)).unwrap() & 1 == 1)
@@ -143,10 +143,13 @@ impl Rack {
     /// What counts as a drive, how many of those a file should survive now, and how many hosts.
     fn promise(&self) -> (Part, u32, u32) {
         let staying = || self.disks.iter().filter(|disk| disk.flags & flags::DECOMMISSIONED == 0);
-        let drive = if BTreeSet::from_iter(staying().map(DEVICE)).len() > 1 { DEVICE } else { DISK };
-        let wanted =
-            self.losses.unwrap_or(if BTreeSet::from_iter(staying().map(drive)).len() < 4 { 1 } else { 2 });
-        let alive = |part: Part| BTreeSet::from_iter(self.alive().map(part)).len() as u32;
+        let drive = if staying().map(DEVICE).collect::<BTreeSet<_>>().len() > 1 { DEVICE } else { DISK };
+        let wanted = self.losses.unwrap_or(if staying().map(drive).collect::<BTreeSet<_>>().len() < 4 {
+            1
+        } else {
+            2
+        });
+        let alive = |part: Part| self.alive().map(part).collect::<BTreeSet<_>>().len() as u32;
         (drive, wanted.min(alive(drive) - 1), u32::from(alive(HOST) >= 3))
     }
 
@@ -173,7 +176,7 @@ impl Rack {
                 assert!(self.survives(blocks, part, count.unwrap()), "can lose {safety}, but has {blocks:?}");
             }
         }
-        for host in BTreeSet::from_iter(self.disks.iter().map(HOST)) {
+        for host in self.disks.iter().map(HOST).collect::<BTreeSet<_>>() {
             if StopCheck::new(&host).step(&map).is_none() && cost_of_stopping(&map, &host).is_none() {
                 let is_stopped = |disk: &Disk| disk.host == host;
                 assert!(

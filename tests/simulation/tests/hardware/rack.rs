@@ -127,7 +127,7 @@ impl Rack {
     /// Repairs, refits and spreads until nothing more can be done.
     pub fn settle(&mut self) {
         for _ in 0..50 {
-            let files = Vec::from_iter(self.spans.keys().copied());
+            let files = self.spans.keys().copied().collect::<Vec<_>>();
             if files.into_iter().filter(|&file| self.improve(file)).count() == 0 {
                 return;
             }
@@ -160,7 +160,7 @@ impl Rack {
     }
 
     fn replace(&mut self, file: u64, indexes: Vec<u32>, only: Vec<u64>) -> bool {
-        let all = Vec::from_iter(self.spans[&file].all_blocks());
+        let all = self.spans[&file].all_blocks().collect::<Vec<_>>();
         let blocks = indexes.iter().map(|&index| all[index as usize].block).collect();
         let place = pb::PlaceReplacements { file, indexes, blocks, only, ..Default::default() };
         let Ok(Answer::Eden(eden)) = self.run(Op::PlaceReplacements(place)) else { return false };

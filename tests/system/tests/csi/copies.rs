@@ -40,7 +40,7 @@ fn copies_move_no_bytes_and_snapshots_outlive_their_volume() {
     assert_eq!((snapshot.size_bytes, snapshot.ready_to_use), (8 * MIB, true));
     let listed: pb::ListSnapshotsResponse =
         driver.thrice(call::LIST_SNAPSHOTS, &pb::ListSnapshotsRequest::default());
-    assert_eq!(Vec::from_iter(listed.entries.into_iter().map(|entry| entry.snapshot)), [Some(snapshot)]);
+    assert_eq!(listed.entries.into_iter().map(|entry| entry.snapshot).collect::<Vec<_>>(), [Some(snapshot)]);
     driver.up.ctl().ok("rm /volumes/a/small");
     driver.put("/volumes/a/small", b"after");
 

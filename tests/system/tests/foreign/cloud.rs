@@ -97,9 +97,12 @@ impl Cloud {
 
     /// The keys below a prefix, in order.
     fn keys(&self, prefix: &str) -> Vec<String> {
-        let mut keys = Vec::from_iter(
-            self.rclone(&format!("lsf -R --files-only :{prefix}")).text().lines().map(str::to_owned),
-        );
+        let mut keys = self
+            .rclone(&format!("lsf -R --files-only :{prefix}"))
+            .text()
+            .lines()
+            .map(str::to_owned)
+            .collect::<Vec<_>>();
         keys.sort();
         keys
     }

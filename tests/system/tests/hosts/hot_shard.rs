@@ -107,7 +107,7 @@ fn doctor_names_a_hot_shard_and_its_advice_spreads_the_load() {
     let rates = until("many shards have requests", 3 * TOO_LONG, || {
         let groups = runtime.block_on(client.cluster_map()).unwrap().groups;
         let rate = |place: &pb::GroupPlace| place.requests_per_second;
-        let rates = Vec::from_iter(groups.iter().map(rate).filter(|&rate| rate > 0));
+        let rates = groups.iter().map(rate).filter(|&rate| rate > 0).collect::<Vec<_>>();
         let is_even = 4 * rates.iter().max()? < rates.iter().sum::<u64>();
         (is_even && rates.len() >= READERS / 2).then_some(rates)
     });

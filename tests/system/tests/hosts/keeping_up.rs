@@ -176,12 +176,12 @@ fn three_janitors_collect_a_share_each_and_take_over_that_of_a_dead_one() {
         until("the janitors have their shares", LIMIT, || {
             let members = map().janitor?.members.into_iter();
             let shares = members.filter_map(|member| Some((member.host, member.upkeep_share?.index)));
-            Some(BTreeMap::from_iter(shares)).filter(|shares| shares.len() == count)
+            Some(shares.collect::<BTreeMap<_, _>>()).filter(|shares| shares.len() == count)
         })
     };
     let indexes = shares(3);
     ctl.ok("mkdir /d");
-    let paths = Vec::from_iter((0..DIRECTORIES).map(|n| format!("/d/{n}")));
+    let paths = (0..DIRECTORIES).map(|n| format!("/d/{n}")).collect::<Vec<_>>();
     ctl.ok(&format!("mkdir --spread {}", paths.join(" ")));
     let fill_all = || paths.iter().for_each(|path| runtime.block_on(fill(&client, path, FILES)));
     fill_all();
@@ -195,7 +195,7 @@ fn three_janitors_collect_a_share_each_and_take_over_that_of_a_dead_one() {
     fill_all();
     until("the status adds up all shares", LIMIT, || (freed(&ctl) == DIRECTORIES * FILES).then_some(()));
     let shard = |path: &String| runtime.block_on(client.directory(path.as_str())).unwrap().inode().shard();
-    let shards = Vec::from_iter(paths.iter().map(shard));
+    let shards = paths.iter().map(shard).collect::<Vec<_>>();
     for janitor in JANITORS {
         let own = shards.iter().filter(|shard| u32::from(shard.0) % 3 == indexes[janitor]).count() as u64;
         assert_eq!(collected(&daemons, janitor), own * FILES, "{janitor}");

@@ -33,7 +33,7 @@ struct Cluster {
 impl Cluster {
     fn start() -> Cluster {
         let (folder, runtime) = (scratch(), runtime());
-        let options = Vec::from_iter(EAGER.split(' ').chain(["--disks", "8"]));
+        let options = EAGER.split(' ').chain(["--disks", "8"]).collect::<Vec<_>>();
         let up = Up::start_to_collect_with(&folder.path().join("data"), 6, &options);
         let (ctl, client) = (up.ctl().with_secret(up.data().join("secret")), runtime.block_on(up.client()));
         runtime.block_on(until_upgraded(&client));
@@ -108,7 +108,7 @@ impl Cluster {
         let disks = std::fs::read_dir(self.up.data().join("disks")).unwrap().map(|disk| disk.unwrap().path());
         let stored =
             |disk: PathBuf| (stored_blocks(&disk).iter().map(|block| block.size as usize).sum(), disk);
-        let mut disks = Vec::from_iter(disks.map(stored));
+        let mut disks = disks.map(stored).collect::<Vec<_>>();
         disks.sort_by(|one, other| other.cmp(one));
         disks
     }

@@ -111,7 +111,7 @@ fn units_with_the_settings_of_their_files_make_a_cluster_in_any_order() {
     // A gateway on another machine. Without a key, it refuses.
     network.on_client(|| {
         let tool = |words: &str| {
-            let words = Vec::from_iter(words.split(' '));
+            let words = words.split(' ').collect::<Vec<_>>();
             run(Command::new(words[0]).args(&words[1..]).current_dir(folder.path()), b"", TOO_LONG).code(0)
         };
         tool("openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=localhost -keyout s3.key -out s3.crt");

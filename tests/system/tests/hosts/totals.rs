@@ -23,7 +23,7 @@ async fn add_files(client: &Client, name: u64) {
 /// A host that alone has some shard, but not that of the root.
 fn host_without_the_root(map: &pb::ClusterMapReply) -> Option<String> {
     let is_settled = |place: &&pb::GroupPlace| place.voters.len() == 1 && place.voters == place.wanted;
-    let shards = Vec::from_iter(map.groups.iter().filter(|place| place.group < 256).filter(is_settled));
+    let shards = map.groups.iter().filter(|place| place.group < 256).filter(is_settled).collect::<Vec<_>>();
     let root = shards.iter().find(|place| place.group == u32::from(InodeId::ROOT.shard().0))?;
     let other = shards.iter().find(|place| place.voters != root.voters)?;
     map.stores.iter().find(|store| store.id == other.voters[0]).map(|store| store.host.clone())

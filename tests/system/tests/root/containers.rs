@@ -21,7 +21,7 @@ fn output(tool: &str, arguments: &[&str], input: &[u8]) -> Vec<u8> {
 
 /// Makes a key in the container of a host, and stores an object from there. `gateway` has options of curl, and then its URL.
 fn store_over_s3(node: &Node, host: &Container, gateway: &str) {
-    let exec = |words: &str| node.exec_ok(host, &Vec::from_iter(words.split(' ')));
+    let exec = |words: &str| node.exec_ok(host, &words.split(' ').collect::<Vec<_>>());
     exec("eggsctl mkdir /bucket");
     let key: serde_json::Value =
         serde_json::from_slice(&exec("eggsctl s3 key add ann --role writer --json")).unwrap();

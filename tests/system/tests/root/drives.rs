@@ -50,7 +50,7 @@ fn ctl_of(address: impl std::fmt::Display, data: &Path) -> Ctl {
 }
 
 fn start(data: &Path, flags: &[String]) -> (Up, Ctl) {
-    let up = Up::start_with(data, &Vec::from_iter(flags.iter().map(String::as_str)));
+    let up = Up::start_with(data, &flags.iter().map(String::as_str).collect::<Vec<_>>());
     let ctl = ctl_of(up.address(), data);
     (up, ctl)
 }
@@ -206,13 +206,14 @@ fn an_up_grows_into_three_hosts_and_again_after_a_restore() {
     let (data, mut files) = (folder.path().join("data"), Files::default());
     let drives = ["a", "b", "c", "e", "f", "g"].map(|name| Drive::mount(folder.path().join(name), 1024));
     let (own, others) = drives.split_at(4);
-    let (up, ctl) = start(&data, &Vec::from_iter(own.iter().map(|drive| drive.flag("0"))));
+    let (up, ctl) = start(&data, &own.iter().map(|drive| drive.flag("0")).collect::<Vec<_>>());
     files.add_two(&ctl);
     grow_and_lose_the_first(up, others, &mut files);
 
     ["shuckle", "shard", "crossdir"].into_iter().for_each(|store| remove_folder(data.join(store)));
-    let _ = ctl.restore(&Vec::from_iter(own.iter().map(|drive| drive.0.join("0"))), &data, "--yes").code(0);
-    let (up, _) = start(&data, &Vec::from_iter(own.iter().map(|drive| drive.flag("0"))));
+    let _ =
+        ctl.restore(&own.iter().map(|drive| drive.0.join("0")).collect::<Vec<_>>(), &data, "--yes").code(0);
+    let (up, _) = start(&data, &own.iter().map(|drive| drive.flag("0")).collect::<Vec<_>>());
     grow_and_lose_the_first(up, others, &mut files);
 }
 

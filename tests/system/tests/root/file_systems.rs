@@ -176,7 +176,7 @@ fn disks_of<const N: usize>(up: &Up, directories: &[PathBuf; N]) -> [BlockServic
     let reported = until("all disks have reported", TOO_LONG, || {
         let disks = runtime.block_on(client.cluster_map()).unwrap().block_services.clone();
         let disks = disks.into_iter().filter(|disk| disk.capacity_bytes > 0);
-        let disks = BTreeMap::from_iter(disks.map(|disk| (PathBuf::from(&disk.path), disk)));
+        let disks = disks.map(|disk| (PathBuf::from(&disk.path), disk)).collect::<BTreeMap<_, _>>();
         (disks.len() == N).then_some(disks)
     });
     directories.each_ref().map(|directory| reported[directory].clone())

@@ -28,7 +28,7 @@ fn an_idle_cluster_neither_writes_nor_flushes_its_disks() {
     let mut called_at = Instant::now();
     until("the drives rest", TOO_LONG, || {
         let all = fs::read_to_string(&trace).unwrap();
-        let found = String::from_iter(all.lines().filter(|call| call.contains("/disks/")));
+        let found = all.lines().filter(|call| call.contains("/disks/")).collect::<String>();
         if found != calls {
             calls = found;
             called_at = Instant::now();

@@ -89,9 +89,9 @@ fn sixteen_writers_through_all_doors_meet_one_quota() {
     };
     let doors: [Door<'_>; 5] = [&library, &command, &program, &s3, &dashboard];
     let counts: Vec<u64> = thread::scope(|scope| {
-        let writers = Vec::from_iter(
-            (0..16).map(|writer| scope.spawn(move || fill(doors[writer % doors.len()], writer))),
-        );
+        let writers = (0..16)
+            .map(|writer| scope.spawn(move || fill(doors[writer % doors.len()], writer)))
+            .collect::<Vec<_>>();
         writers.into_iter().map(|writer| writer.join().unwrap()).collect()
     });
     let written: u64 = counts.iter().sum();

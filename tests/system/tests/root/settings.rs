@@ -498,7 +498,7 @@ fn every_setting_outlives_every_change_of_its_directory() {
         let fails = |&setting: &Setting| {
             catch_unwind(AssertUnwindSafe(|| Cell::run(&cluster, folder.path(), setting, change))).is_err()
         };
-        Vec::from_iter(Setting::ALL.into_iter().filter(fails).map(|setting| (setting, change)))
+        Setting::ALL.into_iter().filter(fails).map(|setting| (setting, change)).collect::<Vec<_>>()
     };
     let failed = std::thread::scope(|scope| {
         let columns = CHANGES.map(|change| scope.spawn(move || failed_in(change)));

@@ -177,7 +177,7 @@ fn disks_without_owners_and_permissions_take_a_copy() {
         assert!(shell.status().unwrap().success(), "{script}");
         let disk = Mount(folder.path().join(name));
         let command = format!("sync --json eggs:/d {name}/copy {compare}");
-        let copy = || counts(&ctl.run(Vec::from_iter(command.split_whitespace())).code(0).json());
+        let copy = || counts(&ctl.run(command.split_whitespace().collect::<Vec<_>>()).code(0).json());
         assert_eq!([copy(), copy()], [[1, 0, 0, 0], [0, 1, 0, 0]], "{name}");
         assert_eq!(fs::read(disk.0.join("copy/f")).unwrap(), b"contents");
     }

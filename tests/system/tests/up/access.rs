@@ -15,7 +15,7 @@ fn limited(ctl: &Ctl, folder: &Path, name: &str) -> Ctl {
 /// Some fields of each row of a list, joined by blanks.
 fn rows(list: &Value, fields: &[&str]) -> Vec<String> {
     let word = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let row = |row: &Value| Vec::from_iter(fields.iter().map(|field| word(&row[field]))).join(" ");
+    let row = |row: &Value| fields.iter().map(|field| word(&row[field])).collect::<Vec<_>>().join(" ");
     list.as_array().unwrap().iter().map(row).collect()
 }
 

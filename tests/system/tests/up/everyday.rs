@@ -73,9 +73,12 @@ fn a_backup_is_made_on_request_and_shown() {
     let ctl = up.ctl();
     ctl.ok("mkdir /d");
     let cuts = |backups: Value| {
-        Vec::from_iter(
-            backups["places"].as_array().unwrap().iter().map(|place| place["cut_ns"].as_u64().unwrap()),
-        )
+        backups["places"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|place| place["cut_ns"].as_u64().unwrap())
+            .collect::<Vec<_>>()
     };
     let first = cuts(ctl.ok("backup now --json").json());
     let second = cuts(ctl.ok("backup now --json").json());
@@ -132,7 +135,8 @@ fn bench_measures_both_sides_and_leaves_nothing_also_after_ctrl_c() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().with_variables(&[("TMPDIR", local.path().display().to_string())]);
     let bench = ctl.run("bench --size 2500K --files 20 --json".split(' ')).code(0);
-    let notices = Vec::from_iter(bench.complaints().into_iter().map(|line| line.contains("for development")));
+    let notices =
+        bench.complaints().into_iter().map(|line| line.contains("for development")).collect::<Vec<_>>();
     assert_eq!(notices, Vec::from_iter(cfg!(debug_assertions).then_some(true)), "{}", bench.stderr);
     let bench = bench.json();
     assert_eq!([&bench[0]["directory"], &bench[1]["directory"]], ["eggs:/", local.path().to_str().unwrap()]);

@@ -307,7 +307,7 @@ fn settings_hold_wherever_a_handover_is_stopped() {
     let again = |(site, _): &(String, _)| {
         up.ctl().command(["publish", &format!("{site}.next"), site]).spawn().unwrap()
     };
-    Vec::from_iter(sites.iter().map(again)).iter_mut().for_each(|publish| drop(publish.wait()));
+    sites.iter().map(again).collect::<Vec<_>>().iter_mut().for_each(|publish| drop(publish.wait()));
     for (site, before) in sites {
         assert_eq!(up.ctl().names(&format!("{site}/d")), ["new"], "{site}");
         assert_eq!(runtime.block_on(settings(&client, &site)), before, "{site}");

@@ -95,7 +95,8 @@ fn full_quotas_and_directories_without_parity_are_named() {
 
     let ann = granted(&ctl, folder.path(), "ann", "/lab/a reader");
     let own = ann.ok("quota ls --json").json();
-    let paths = Vec::from_iter(own.as_array().unwrap().iter().map(|quota| quota["path"].as_str().unwrap()));
+    let paths =
+        own.as_array().unwrap().iter().map(|quota| quota["path"].as_str().unwrap()).collect::<Vec<_>>();
     assert_eq!(paths, ["/lab", "/lab/a/sub"]);
     assert_eq!(own[1]["min_parity"], 1);
     up.stop();
@@ -132,7 +133,7 @@ fn the_audit_log_has_what_the_admin_of_a_directory_does() {
         let line = |entry: &serde_json::Value| {
             ["user", "operation", "object"].map(|field| entry[field].as_str().unwrap()).join(" ")
         };
-        entries = Vec::from_iter(log["entries"].as_array().unwrap().iter().map(line));
+        entries = log["entries"].as_array().unwrap().iter().map(line).collect::<Vec<_>>();
         entries.retain(|entry| !entry.contains("add_user") && !entry.starts_with("local user grant"));
         (entries.len() >= expected.len()).then_some(())
     });

@@ -265,7 +265,7 @@ fn sync_and_rollback_turn_any_hard_links_into_those_of_the_source() {
     let assert_back_is = |side: usize| {
         sync("eggs:/one back");
         let found = |pair: [&str; 2]| linking_of(&folder.path().join("back").join(pair.concat()));
-        let wrong = Vec::from_iter(pairs().filter(|&pair| found(pair) != pair[side]));
+        let wrong = pairs().filter(|&pair| found(pair) != pair[side]).collect::<Vec<_>>();
         assert!(wrong.is_empty(), "side {side} of {wrong:?}");
     };
     sync("old eggs:/one");

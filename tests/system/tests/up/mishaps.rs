@@ -127,9 +127,9 @@ fn newer_backups_and_their_blocks_stay_until_the_review() {
     drop(ctl.restore(&[&early], &restored, "--yes").code(0));
     let others: Vec<PathBuf> = default_disks(&data).into_iter().filter(|disk| *disk != early).collect();
     let places = others.iter().filter(|disk| has_backup(disk));
-    let newer = Vec::from_iter(places.flat_map(|disk| backup_files(disk, "manifest")));
-    let options = Vec::from_iter(others.iter().map(|disk| format!("--disk={}", disk.display())));
-    let up = Up::start_with(&restored, &Vec::from_iter(options.iter().map(String::as_str)));
+    let newer = places.flat_map(|disk| backup_files(disk, "manifest")).collect::<Vec<_>>();
+    let options = others.iter().map(|disk| format!("--disk={}", disk.display())).collect::<Vec<_>>();
+    let up = Up::start_with(&restored, &options.iter().map(String::as_str).collect::<Vec<_>>());
     let ctl = up.ctl();
     until("status names the newer backup", TOO_LONG, || {
         ctl.run(["status"]).text().contains("this cluster lacks").then_some(())

@@ -229,7 +229,7 @@ fn a_directory_without_a_quota_needs_no_registry() {
     let runtime = eggs_tests::runtime();
     let client = runtime.block_on(daemons.client());
     // Each of them begins a new shard, which has not asked about it yet.
-    let names = Vec::from_iter((0..8).map(|number| format!("/free{number}")));
+    let names = (0..8).map(|number| format!("/free{number}")).collect::<Vec<_>>();
     daemons.ctl().ok(&format!("mkdir /limited {}", names.join(" ")));
     daemons.ctl().ok("quota set /limited --bytes 1M");
     daemons.kill("shuckle");

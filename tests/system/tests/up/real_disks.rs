@@ -23,7 +23,8 @@ fn up_in(folder: &Path, data: &Path, options: &[&str]) -> Outcome {
 
 /// Refused in one line, and nothing below `folder` has changed but the process ids in lock files.
 fn refused(folder: &Path, data: &Path, options: &[&str], words: &[&str]) {
-    let files = || Vec::from_iter(listing(folder).into_iter().filter(|(path, _)| !path.ends_with(b"LOCK")));
+    let files =
+        || listing(folder).into_iter().filter(|(path, _)| !path.ends_with(b"LOCK")).collect::<Vec<_>>();
     let before = files();
     let outcome = up_in(folder, data, options).refused(words);
     assert!(before == files(), "{}", outcome.stderr);
@@ -46,7 +47,7 @@ fn named_disks_are_remembered_followed_and_replaced() {
     let disks = ["a", "b", "c", "d", "e", "f", "g"].map(|name| folder.join(name));
     let up = Up::start_with(&data, &flags(&disks[..6]));
     up.ctl().run_with(["put", "-", "/f"], &contents).ok();
-    let ids = Vec::from_iter(disks[..6].iter().map(|disk| id_at(&up, disk)));
+    let ids = disks[..6].iter().map(|disk| id_at(&up, disk)).collect::<Vec<_>>();
     up.stop();
     assert!(!data.join("disks").exists());
 

@@ -52,14 +52,14 @@ async fn tree(client: &Client, at: Time) -> BTreeMap<String, (InodeId, u32)> {
 async fn change(client: &Client, ctl: &Ctl, rng: &mut impl rand::Rng, count: usize) {
     for _ in 0..count {
         let all = tree(client, Time::ZERO).await;
-        let directories = Vec::from_iter(
-            all.iter()
-                .filter(|(_, (inode, _))| inode.is_directory())
-                .map(|(path, _)| path.as_str())
-                .chain([""]),
-        );
+        let directories = all
+            .iter()
+            .filter(|(_, (inode, _))| inode.is_directory())
+            .map(|(path, _)| path.as_str())
+            .chain([""])
+            .collect::<Vec<_>>();
         let new = format!("{}/n{}", directories.choose(rng).unwrap(), rng.random_range(0..6));
-        let old = Vec::from_iter(all.keys()).choose(rng).map_or("/none", |path| path.as_str());
+        let old = all.keys().collect::<Vec<_>>().choose(rng).map_or("/none", |path| path.as_str());
         match rng.random_range(0..12) {
             0..=2 => drop(client.mkdir_all(format!("{new}/below")).await),
             3..=6 => {
@@ -83,7 +83,7 @@ async fn assert_diff_is_right(client: &Client, ctl: &Ctl, from: Time, to: Time) 
     };
     let text = |value: &Value| value["path"].as_str().unwrap().to_owned();
     let of_kind = |kind: &'static str| rows.iter().filter(move |row| row["change"] == kind);
-    let moves = BTreeMap::from_iter(of_kind("moved").map(|row| (text(&row["from"]), text(row))));
+    let moves = of_kind("moved").map(|row| (text(&row["from"]), text(row))).collect::<BTreeMap<_, _>>();
     let mut made = BTreeMap::new();
     for (path, found) in before.iter().filter(|(path, _)| of_kind("removed").all(|row| text(row) != **path)) {
         let moved = moves.iter().rev().find(|(from, _)| format!("{path}/").starts_with(&format!("{from}/")));
@@ -97,10 +97,9 @@ async fn assert_diff_is_right(client: &Client, ctl: &Ctl, from: Time, to: Time) 
         made.insert(path.clone(), after[&path]);
     }
     let of_files = |tree: BTreeMap<String, (InodeId, u32)>| {
-        Vec::from_iter(
-            tree.into_iter()
-                .map(|(path, found)| (path, Some(found).filter(|(inode, _)| !inode.is_directory()))),
-        )
+        tree.into_iter()
+            .map(|(path, found)| (path, Some(found).filter(|(inode, _)| !inode.is_directory())))
+            .collect::<Vec<_>>()
     };
     assert_eq!(of_files(made), of_files(after), "{rows:#?}");
 }
@@ -163,9 +162,12 @@ fn the_cost_of_du_and_diff_does_not_grow_with_the_tree() {
         let usage = census.usage(root).await.unwrap();
         assert_eq!((usage.files, usage.directories, usage.bytes), (1100, 1101, 11_000));
         let changes = census.changes(client.resolve("/wide").await.unwrap(), since).await.unwrap().unwrap();
-        let changed = Vec::from_iter(
-            changes.directories.iter().filter(|child| child.has_changes).map(|child| &child.name[..]),
-        );
+        let changed = changes
+            .directories
+            .iter()
+            .filter(|child| child.has_changes)
+            .map(|child| &child.name[..])
+            .collect::<Vec<_>>();
         assert_eq!((changes.is_changed, changed), (false, vec![&b"7"[..]]));
         assert!(requests() - before < 20);
         assert_eq!(up.ctl().ok(&format!("diff --from {}", since.0)).text(), "attributes\t/wide/7/f\n");
@@ -288,7 +290,7 @@ fn stored_totals_have_every_change_up_to_their_age() {
     let requests = || client.metrics().requests.iter().map(|kind| kind.count).sum::<u64>();
     let before = requests();
     let children = runtime.block_on(census.children(InodeId::ROOT)).unwrap();
-    assert_eq!(Vec::from_iter(children.iter().map(|child| child.usage.bytes)), [200, 200]);
+    assert_eq!(children.iter().map(|child| child.usage.bytes).collect::<Vec<_>>(), [200, 200]);
     assert!(requests() - before < 5);
     up.stop();
 }
@@ -335,7 +337,13 @@ fn the_past_names_the_login_that_has_ended_a_name() {
     bob.ok("rmdir /c");
     ann.ok("rm /a/f");
     let logins = |command: &str| {
-        Vec::from_iter(ann.ok(command).json().as_array().unwrap().iter().map(|row| row["ended_by"].clone()))
+        ann.ok(command)
+            .json()
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|row| row["ended_by"].clone())
+            .collect::<Vec<_>>()
     };
     assert_eq!(logins("log --json /a/f"), ["ann", "bob", "ann"]);
     assert_eq!(logins("ls --dead --json /b"), ["bob"]);

@@ -119,7 +119,7 @@ fn verify_names_what_is_lost_in_history() {
         let findings = found["findings"].as_array().unwrap();
         assert!(findings.iter().all(|finding| finding["died_at"].is_string()), "{found}");
         let paths = findings.iter().map(|finding| finding["path"].as_str().unwrap().to_owned());
-        Vec::from_iter(BTreeSet::from_iter(paths)).join(" ")
+        Vec::from_iter(paths.collect::<BTreeSet<_>>()).join(" ")
     };
     let all = lost("-r /");
     assert_eq!(all, "/d/deleted /d/replaced /d/tree/below/file /d/tree/link /d/unlinked /link /moved");

@@ -24,7 +24,7 @@ fn tree_at(ctl: &Ctl, at: &str) -> Tree {
             None => row["path"].as_str().unwrap().as_bytes().to_vec(),
         };
         let fields: &[&str] = if row["type"] == "DIRECTORY" { &["type"] } else { &["inode", "mode"] };
-        (path, String::from_iter(fields.iter().map(|field| row[field].to_string())))
+        (path, fields.iter().map(|field| row[field].to_string()).collect::<String>())
     };
     ctl.ok(&format!("find --json --at {at} /d")).json().as_array().unwrap().iter().map(entry).collect()
 }
@@ -80,8 +80,8 @@ fn batches_under_kills_give_the_tree_at_each_cursor() {
     };
     let mut names = odd_names();
     names.extend([r"new\x0aline", "x\nremoved\t", "a -> b"].map(Into::into));
-    let paths = Vec::from_iter(names.iter().map(|name| [b"/d/odd/", name.as_bytes()].concat()));
-    ctl.with("touch", &Vec::from_iter(paths.iter().map(|path| OsStr::from_bytes(path)))).ok();
+    let paths = names.iter().map(|name| [b"/d/odd/", name.as_bytes()].concat()).collect::<Vec<_>>();
+    ctl.with("touch", &paths.iter().map(|path| OsStr::from_bytes(path)).collect::<Vec<_>>()).ok();
 
     // The changes before each watch, and those while it runs. `brief` is gone when its batch is repeated.
     let steps: [[&[&str]; 2]; 4] = [
@@ -112,7 +112,7 @@ fn batches_under_kills_give_the_tree_at_each_cursor() {
 
     let batches = batches(folder.path());
     for (name, batch) in &batches {
-        let mut lines = Vec::from_iter(batch.lines().map(|line| Vec::from_iter(line.split('\t'))));
+        let mut lines = Vec::from_iter(batch.lines().map(|line| line.split('\t').collect::<Vec<_>>()));
         let at = name.split('.').nth(2).unwrap();
         assert_eq!(lines.pop().unwrap(), ["at", at]);
         let original = tree_at(&ctl, at);

@@ -427,7 +427,7 @@ fn other_groups_go_on_while_a_job_applies_a_long_run() {
     let long = format!("={}", "x".repeat(200));
     propose(&mut host, 0, format!("a{long}"), 1);
     propose(&mut host, 1, "a=1".into(), 1);
-    let groups = |turn: Turn<()>| Vec::from_iter(turn.answers.iter().map(|answer| answer.group.0));
+    let groups = |turn: Turn<()>| turn.answers.iter().map(|answer| answer.group.0).collect::<Vec<_>>();
     assert_eq!(groups(turn(&mut host)), [1]);
     let job = host.take_jobs().pop().unwrap();
     propose(&mut host, 0, "a=2".into(), 2);
@@ -451,7 +451,7 @@ fn a_crowded_turn_waits_for_its_short_runs_and_not_for_a_long_one() {
         jobs.into_iter().rev().map(Job::run).collect()
     };
     host.use_crew(Crew { threads: 2, entries_min: 3, run });
-    let groups = |turn: Turn<()>| Vec::from_iter(turn.answers.iter().map(|answer| answer.group.0));
+    let groups = |turn: Turn<()>| turn.answers.iter().map(|answer| answer.group.0).collect::<Vec<_>>();
     propose(&mut host, 0, "a=1".into(), 1);
     propose(&mut host, 1, "a=1".into(), 1);
     assert_eq!(groups(turn(&mut host)), [0, 1]);

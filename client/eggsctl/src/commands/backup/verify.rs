@@ -73,7 +73,7 @@ impl BackupVerify {
             out.fail();
         }
         if self.json.json {
-            return out.json(&Vec::from_iter(all.iter().map(json)));
+            return out.json(&all.iter().map(json).collect::<Vec<_>>());
         }
         all.iter().try_for_each(|drilled| print(out, drilled))
     }

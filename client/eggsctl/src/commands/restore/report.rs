@@ -95,7 +95,7 @@ pub(super) fn json(plan: &Plan, cloud: &eggs_cloud::Settings, restored: bool) ->
 
 /// What was found, and what will be changed.
 pub(super) fn plan(plan: &Plan, now: Time) -> String {
-    let mut lines = Vec::from_iter(plan.notes.iter().map(|note| ("note", note.to_string())));
+    let mut lines = plan.notes.iter().map(|note| ("note", note.to_string())).collect::<Vec<_>>();
     let age = match plan.cut.since(now) {
         ahead if ahead > CLOCK_AHEAD_MAX => {
             format!("{} ahead of this machine's clock", period(ahead.as_secs()))
@@ -120,7 +120,7 @@ pub(super) fn plan(plan: &Plan, now: Time) -> String {
     lines.push(("secret", secret(plan)));
     lines.extend(replicas(plan).map(|words| ("replicas", words)));
     lines.extend(changes(plan).into_iter().map(|change| ("it will", change)));
-    Vec::from_iter(lines.into_iter().map(|(label, words)| format!("{label:<10} {words}"))).join("\n")
+    lines.into_iter().map(|(label, words)| format!("{label:<10} {words}")).collect::<Vec<_>>().join("\n")
 }
 
 pub(super) fn next_steps(plan: &Plan, cloud: &eggs_cloud::Settings) -> String {
@@ -163,7 +163,7 @@ fn readability(plan: &Plan) -> String {
 }
 
 fn users(plan: &Plan) -> String {
-    let names = Vec::from_iter(plan.contents.users.iter().map(|user| user.name.as_str()));
+    let names = plan.contents.users.iter().map(|user| user.name.as_str()).collect::<Vec<_>>();
     match names.is_empty() {
         true => "none".to_owned(),
         false => format!(
@@ -209,7 +209,7 @@ fn is_packaged(plan: &Plan) -> bool {
 
 fn changes(plan: &Plan) -> Vec<String> {
     let disks = (!plan.disks.is_empty()).then(|| count(plan.disks.len() as u64, "disk", "disks"));
-    let taken = Vec::from_iter(disks.into_iter().chain(plan.buckets.iter().cloned())).join(" and ");
+    let taken = disks.into_iter().chain(plan.buckets.iter().cloned()).collect::<Vec<_>>().join(" and ");
     let mut changes = vec![match plan.is_read_only {
         true => format!("only read {taken}; files that the old cluster erases from now on become unreadable"),
         false => format!(
@@ -217,7 +217,7 @@ fn changes(plan: &Plan) -> Vec<String> {
         ),
     }];
     if !plan.old_stores.is_empty() {
-        let stores = Vec::from_iter(plan.old_stores.iter().map(|store| store.display().to_string()));
+        let stores = plan.old_stores.iter().map(|store| store.display().to_string()).collect::<Vec<_>>();
         changes.push(format!("move {} aside, into a folder {} there", stores.join(", "), plan.aside));
     }
     changes.push(format!("write the metadata of a new cluster with one host into {}", plan.data.display()));
@@ -297,7 +297,7 @@ fn giving_up_disks(plan: &Plan) -> Vec<(String, &'static str)> {
 fn start(plan: &Plan, cloud: &eggs_cloud::Settings) -> (String, &'static str) {
     let word = |path: &Path| quoted(path.as_os_str().as_encoded_bytes());
     let buckets = plan.buckets.iter().map(|bucket| format!(" --disk {}", quoted(format!("{bucket}:CLOUD"))));
-    let buckets = String::from_iter(buckets);
+    let buckets = buckets.collect::<String>();
     if is_packaged(plan) {
         let class =
             |class: u8| if class == CLASS_FLASH { String::new() } else { format!(":{}", typed_class(class)) };
@@ -305,7 +305,7 @@ fn start(plan: &Plan, cloud: &eggs_cloud::Settings) -> (String, &'static str) {
             .disks
             .iter()
             .map(|disk| format!(" --disk {}{}", word(&disk.path), class(disk.storage_class)));
-        let init = format!("eggsctl host init{}{buckets}", String::from_iter(disks));
+        let init = format!("eggsctl host init{}{buckets}", disks.collect::<String>());
         return (
             init,
             "as root, with a --disk for each new disk: start its services here; other hosts then come by `eggsctl host join`",

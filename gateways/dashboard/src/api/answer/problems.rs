@@ -54,15 +54,18 @@ pub(super) fn cards(
     map: &ClusterMapReply,
     began: &[eggs_client::Problem],
 ) -> Vec<Problem> {
-    let disks = BTreeMap::from_iter(map.block_services.iter().map(|info| (info.id, info)));
-    let tasks = BTreeMap::from_iter(emptying(map).into_iter().filter_map(|(info, state)| match state {
-        Emptying::Going(task) => Some((info.id, task)),
-        _ => None,
-    }));
+    let disks = map.block_services.iter().map(|info| (info.id, info)).collect::<BTreeMap<_, _>>();
+    let tasks = emptying(map)
+        .into_iter()
+        .filter_map(|(info, state)| match state {
+            Emptying::Going(task) => Some((info.id, task)),
+            _ => None,
+        })
+        .collect::<BTreeMap<_, _>>();
     let mut subjects = BTreeMap::<String, u32>::new();
     let card = |finding: Finding| {
-        let disks = Vec::from_iter(finding.disks.iter().filter_map(|id| disks.get(&id.0).copied()));
-        let tasks = Vec::from_iter(finding.disks.iter().filter_map(|id| tasks.get(&id.0).copied()));
+        let disks = finding.disks.iter().filter_map(|id| disks.get(&id.0).copied()).collect::<Vec<_>>();
+        let tasks = finding.disks.iter().filter_map(|id| tasks.get(&id.0).copied()).collect::<Vec<_>>();
         let subject = subject(&finding);
         let number = subjects.entry(subject.clone()).and_modify(|number| *number += 1).or_default();
         let times = [since_by_map(&finding, map, &disks, &tasks), since_by_events(&finding, began)];
@@ -117,7 +120,7 @@ fn since_by_map(
     disks: &[&BlockServiceInfo],
     tasks: &[&JanitorTask],
 ) -> Option<Instant> {
-    let mut times = Vec::from_iter(tasks.iter().map(|task| task.started_at));
+    let mut times = tasks.iter().map(|task| task.started_at).collect::<Vec<_>>();
     times.extend(disks.iter().filter(|disk| disk.flags & flags::STALE != 0).map(|disk| disk.last_seen));
     if finding.reason_kind == Kind::HostDown {
         let silent = map.stores.iter().filter(|store| !store.alive && store.replicas > 0);

@@ -80,7 +80,7 @@ impl Order {
 
     /// The entries after a cursor, and the cursor of the next page.
     pub fn page(self, all: Vec<Found>, after: &[u8], limit: usize) -> Result<(Vec<Found>, Option<Bytes>)> {
-        let mut all = Vec::from_iter(all.into_iter().map(|found| (self.key(&found.0), found)));
+        let mut all = all.into_iter().map(|found| (self.key(&found.0), found)).collect::<Vec<_>>();
         if !after.is_empty() {
             let last = Key::from_cursor(after).ok_or_else(|| Code::Invalid.with("`after` is not valid"))?;
             all.retain(|(key, _)| self.compare(key, &last).is_gt());

@@ -87,7 +87,8 @@ pub(super) fn chunks(zip: Zip) -> Chunks {
 async fn write(zip: Zip, outbox: Outbox) -> Result<()> {
     let mut writer = ZipArchiveWriter::new(outbox.clone());
     for members in zip.members.chunks(SMALL_FILES_AT_ONCE) {
-        let reads = Vec::from_iter(members.iter().map(|member| contents(&zip.view, &zip.downloads, member)));
+        let reads =
+            members.iter().map(|member| contents(&zip.view, &zip.downloads, member)).collect::<Vec<_>>();
         for (member, contents) in members.iter().zip(try_join_all(reads).await?) {
             add(&mut writer, &outbox, member, contents).await?;
             outbox.send(CHUNK_BYTES_MIN).await?;

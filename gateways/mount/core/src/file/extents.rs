@@ -36,7 +36,7 @@ impl<C: Clone + PartialEq> Extents<C> {
 
     /// Replaces what was in the range of `new`, which must not be empty.
     pub fn insert(&mut self, mut new: Extent<C>) {
-        for old in Vec::from_iter(self.overlapping(&new.range).cloned()) {
+        for old in self.overlapping(&new.range).cloned().collect::<Vec<_>>() {
             self.0.remove(&old.range.end);
             let rests = [0..new.range.start, new.range.end..u64::MAX].map(|side| old.cut_to(&side));
             self.0.extend(rests.into_iter().flatten().map(|rest| (rest.range.end, rest)));
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn every_byte_is_found_where_it_was_written_last() {
-        let ranges = Vec::from_iter((0..5).flat_map(|start| (start + 1..=5).map(move |end| start..end)));
+        let ranges = (0..5).flat_map(|start| (start + 1..=5).map(move |end| start..end)).collect::<Vec<_>>();
         for case in 0..ranges.len().pow(4) {
             let [writes @ .., read] =
                 [0, 1, 2, 3].map(|n| ranges[case / ranges.len().pow(n) % ranges.len()].clone());

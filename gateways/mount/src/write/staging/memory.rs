@@ -90,7 +90,7 @@ mod tests {
         let mut earlier = (Vec::<Bytes>::new(), Vec::<u8>::new());
         let writes = [0].into_iter().chain(sizes).flat_map(|back| sizes.map(|length| (back, length)));
         for (number, (back, length)) in writes.enumerate() {
-            let data = Vec::from_iter((0..length).map(|at| ((at + number) % 251) as u8));
+            let data = (0..length).map(|at| ((at + number) % 251) as u8).collect::<Vec<_>>();
             let at = plain.len() - back;
             assert_eq!(memory.growth(START + at as u64, length), Some(length.saturating_sub(back) as u64));
             plain.splice(at..plain.len().min(at + length), data.clone());

@@ -80,7 +80,7 @@ fn an_upload_ends_by_the_rule_for_its_key() {
 
     let shown = |uploads_ns| {
         let shown = rules.clone().showing(&Policies { uploads_ns, ..Policies::default() });
-        Vec::from_iter(shown.rules.iter().map(|rule| rule.abort_days))
+        shown.rules.iter().map(|rule| rule.abort_days).collect::<Vec<_>>()
     };
     assert_eq!(shown(Some(2 * DAY_NS)), [Some(2), Some(3)]);
     assert!(shown(None).is_empty());

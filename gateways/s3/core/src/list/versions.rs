@@ -306,7 +306,7 @@ mod tests {
             }
             // The gateway searches directories for versions, and this store does not.
             let empty = store.entries.iter().filter(|(_, all)| !all.contains(&true));
-            let doubtful = BTreeSet::from_iter(empty.filter_map(|(key, _)| query.rolled_up(key)));
+            let doubtful = empty.filter_map(|(key, _)| query.rolled_up(key)).collect::<BTreeSet<_>>();
             listed.retain(|item| expected.contains(item) || !doubtful.contains(item.key()));
             prop_assert_eq!(listed, expected);
         }
@@ -316,7 +316,7 @@ mod tests {
     fn a_page_ends_early_among_entries_that_are_not_versions() {
         let in_directories = (0..100).map(|n| (format!("a/{n:03}/x"), vec![false]));
         let side_by_side = (0..100).map(|n| (format!("b{n:03}"), vec![false]));
-        let of_one_key = [("c".to_owned(), Vec::from_iter((0..=100).map(|n| n == 100)))];
+        let of_one_key = [("c".to_owned(), (0..=100).map(|n| n == 100).collect::<Vec<_>>())];
         let store = Store::new(in_directories.chain(side_by_side).chain(of_one_key).collect(), 2);
         let query = Query { items_max: 9, ..Query::default() };
         let mut listed = Vec::new();

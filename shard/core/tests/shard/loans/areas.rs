@@ -84,7 +84,7 @@ fn a_borrower_is_closed_until_its_lenders_are_checked() {
     let late = link(shard.ok(borrow(top, "late", outside))).inode;
     assert_eq!([harmless, late].map(|file| shard.closure(file)), [None, Some(ShardError::Locked)]);
     let marked = ask!(shard, ListMarked { ..Default::default() }).files;
-    assert_eq!(Vec::from_iter(marked.iter().map(|marked| marked.file)), [late]);
+    assert_eq!(marked.iter().map(|marked| marked.file).collect::<Vec<_>>(), [late]);
     shard.ok(Op::Unmark(pb::Unmark { files: vec![late], checked_area: AREA }));
     assert_eq!(shard.closure(late), None);
     assert!(ask!(shard, ListMarked { ..Default::default() }).files.is_empty());
@@ -154,7 +154,7 @@ fn what_left_before_the_grant_has_no_name_in_the_past() {
     let list = pb::List { directory: top, at, ..Default::default() };
     assert_eq!(shard.list(list.clone()).len(), 4);
     let Reply::List(page) = shard.read_as_ann(&Read::List(list)) else { panic!("no page") };
-    assert_eq!(Vec::from_iter(page.entries.into_iter().map(|entry| entry.name)), ["stays"]);
+    assert_eq!(page.entries.into_iter().map(|entry| entry.name).collect::<Vec<_>>(), ["stays"]);
     let stop = |name: &'static str| {
         let walk = pb::Walk { start: top, components: vec![name.into()], at, ..Default::default() };
         let Reply::Walk(walked) = shard.read_as_ann(&Read::Walk(walk)) else { panic!("no walk") };

@@ -108,7 +108,7 @@ fn a_loan_is_garbage_once_it_is_over() {
     assert_eq!((first.more, second.more), (true, false));
     let mut loans = [first.loans, second.loans].concat();
     loans.sort_by_key(|loan| loan.borrower);
-    assert_eq!(Vec::from_iter(loans.iter().map(|loan| loan.borrower)), files);
+    assert_eq!(loans.iter().map(|loan| loan.borrower).collect::<Vec<_>>(), files);
     shard.batch(loans.into_iter().map(forget).collect());
     assert_eq!(shard.rows_of(b"E"), 0);
 }

@@ -140,7 +140,7 @@ fn a_piece_of_another_shard_needs_a_listed_lender_and_its_receipt() {
 fn pieces_and_lenders_are_bounded() {
     let mut shard = Shard::raised();
     let file = eden(shard.ok(start(ROOT, None)));
-    shard.ok(extend(&file, &Vec::from_iter((0..LENDERS_MAX as u64).map(far)), None));
+    shard.ok(extend(&file, &(0..LENDERS_MAX as u64).map(far).collect::<Vec<_>>(), None));
     assert_eq!(shard.refused(extend(&file, &[far(9999)], None)), ShardError::TooLarge);
     let add = |count| extend(&file, &[], new_pieces(&vec![zeros(1); count], &[]));
     assert_eq!(

@@ -80,7 +80,7 @@ fn every_change_stays_for_the_grace_and_then_only_for_snapshots() {
         let mut shard = Shard::raised();
         let inode = if is_directory { shard.mkdir(1, ROOT, "d") } else { shard.put(ROOT, "f", b"1") };
         let states = churn(&mut shard, inode, 300);
-        let recent = Vec::from_iter(299 - PAST_ATTRIBUTES_MAX..300);
+        let recent = (299 - PAST_ATTRIBUTES_MAX..300).collect::<Vec<_>>();
         assert_eq!(archived(&shard), [284, 10, 284], "only changes of extended attributes store them");
 
         // GC-5: an order that arrives late does not know the newest snapshots.
@@ -119,7 +119,7 @@ fn the_archive_of_a_purged_file_is_collected() {
 fn a_snapshot_from_before_level_4_keeps_what_it_still_had() {
     let mut shard = Shard::at_level(LEVEL_NEEDS - 1);
     let file = shard.put(ROOT, "f", b"1");
-    let instants = Vec::from_iter((0..20).map(|mode| shard.one(set(file, mode)).0.0));
+    let instants = (0..20).map(|mode| shard.one(set(file, mode)).0.0).collect::<Vec<_>>();
     assert_eq!(shard.refused(step(&[], 1)), ShardError::UnsupportedVersion);
     assert_eq!(archived(&shard), [0; 3]);
     shard.raise();

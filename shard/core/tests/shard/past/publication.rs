@@ -31,7 +31,7 @@ fn a_new_version_inherits_as_its_writer_asks() {
         let identity = if is_from_mount { old } else { 0 };
         let new = link(shard.ok(file(0o644, 2, &given, identity, inheritance))).inode;
         let found = shard.stat(new).unwrap();
-        let xattrs = Vec::from_iter(names.iter().copied().map(xattr));
+        let xattrs = names.iter().copied().map(xattr).collect::<Vec<_>>();
         assert_eq!(
             (found.mode, found.uid, found.xattrs),
             (mode, uid, xattrs),

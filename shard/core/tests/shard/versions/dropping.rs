@@ -57,7 +57,7 @@ fn the_version_below_lives_from_the_same_instant_and_the_past_stays() {
         assert_eq!(target_at(&shard, instant), target, "at {instant}");
     }
     let states = dead(&shard, ROOT).into_iter().map(|entry| (entry.owned, entry.state().is_dropped));
-    assert_eq!(Vec::from_iter(states), [(false, false), (false, false), (true, true), (true, true)]);
+    assert_eq!(states.collect::<Vec<_>>(), [(false, false), (false, false), (true, true), (true, true)]);
     // The dropped marker is still hidden.
     assert_eq!(shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() }).len(), 3);
     shard.verify();

@@ -30,7 +30,7 @@ pub(super) fn promised(
     let unchanged =
         rows.iter().filter(|(_, row)| !row.nameless && (1..=complete_at.0).contains(&row.changed_at));
     let mut waiting =
-        Vec::from_iter(named.map(|version| version.target).chain(unchanged.map(|(&file, _)| file)));
+        named.map(|version| version.target).chain(unchanged.map(|(&file, _)| file)).collect::<Vec<_>>();
     let mut files = BTreeSet::new();
     while let Some(file) = waiting.pop() {
         if rows.contains_key(&file) && files.insert(file) {

@@ -41,7 +41,7 @@ impl Tables {
     /// The spans that are not garbage.
     pub fn needed_spans(&self, facts: &Facts) -> Vec<(InodeId, pb::Span)> {
         let expired =
-            BTreeSet::from_iter(facts.eden.iter().filter(|(_, expired)| *expired).map(|(file, _)| file));
+            facts.eden.iter().filter(|(_, expired)| *expired).map(|(file, _)| file).collect::<BTreeSet<_>>();
         let rows = self.shards.values().flat_map(MemoryTable::iter);
         let spans = rows.filter_map(|(key, value)| match Key::parse(key)? {
             Key::Span(file, _) if !expired.contains(&file) => {

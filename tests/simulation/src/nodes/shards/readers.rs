@@ -215,14 +215,17 @@ impl ShardStore {
             }
         }
         self.take_wakes();
-        for write in Vec::from_iter(self.readers.held_back.extract_if(.., |write| write.again_at <= now)) {
+        for write in self.readers.held_back.extract_if(.., |write| write.again_at <= now).collect::<Vec<_>>()
+        {
             let waiter = write.writing.waiter;
             if let Some(answer) = self.write(kernel, write.writing)? {
                 self.answer(kernel, waiter, answer);
             }
         }
         self.take_wakes();
-        for (_, waiter, shard, op) in Vec::from_iter(self.readers.kept.extract_if(.., |kept| kept.0 <= now)) {
+        for (_, waiter, shard, op) in
+            self.readers.kept.extract_if(.., |kept| kept.0 <= now).collect::<Vec<_>>()
+        {
             let answer = self.recalls(kernel, shard, &op);
             self.answer(kernel, waiter, answer);
         }

@@ -82,9 +82,9 @@ fn restore(cloud: &Cloud, ctl: &Ctl, options: &str) -> Outcome {
 
 /// The backups on the disks are not encrypted, so the same search finds names and contents there, but no key either.
 fn assert_bucket_shows_nothing(cloud: &Cloud, up: &Up) {
-    let key = Vec::from_iter((0..32).map(|n| u8::from_str_radix(&KEY[2 * n..2 * n + 2], 16).unwrap()));
+    let key = (0..32).map(|n| u8::from_str_radix(&KEY[2 * n..2 * n + 2], 16).unwrap()).collect::<Vec<_>>();
     let secret = Secret::load(&up.data().join("secret")).unwrap().to_array();
-    let secret_text = String::from_iter(secret.iter().map(|byte| format!("{byte:02x}")));
+    let secret_text = secret.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let found_in = |all: &[u8]| {
         let lower = all.to_ascii_lowercase();
         let texts = [&TOP[1..], WORDS, KEY, &secret_text].map(|part| has(&lower, part.as_bytes()));
@@ -97,7 +97,7 @@ fn assert_bucket_shows_nothing(cloud: &Cloud, up: &Up) {
     let places = default_disks(up.data()).into_iter().filter(|disk| has_backup(disk));
     // The janitor replaces files meanwhile.
     let runs = places.flat_map(|disk| backup_files(&disk, "run")).filter_map(|file| fs::read(file).ok());
-    assert_eq!(found_in(&Vec::from_iter(runs.flatten())), ([true, true, false, false], false, false));
+    assert_eq!(found_in(&runs.flatten().collect::<Vec<_>>()), ([true, true, false, false], false, false));
 }
 
 /// A restripe drops the copy that the first backup has made. The next round copies the file again, and two files are written
@@ -163,7 +163,7 @@ fn the_bucket_alone_has_every_file_and_shows_none() {
     let restored = restore(&cloud, &ctl.with_variables(&with_key(KEY)), "--yes --json").ok().json();
     assert_eq!(instant(&restored, "complete_at_ns"), complete_at);
     assert_eq!(restored["unreadable_files"], 2, "{restored}");
-    let next = Vec::from_iter(restored["next"].as_array().unwrap().iter().filter_map(Value::as_str));
+    let next = restored["next"].as_array().unwrap().iter().filter_map(Value::as_str).collect::<Vec<_>>();
     assert!(next[0].contains(&cloud.server.url("flat:CLOUD")), "{next:?}");
 
     let (up, ctl) = start(&cloud);
@@ -173,7 +173,7 @@ fn the_bucket_alone_has_every_file_and_shows_none() {
     drop(ctl.run(format!("sync {back}").split(' ')).code(0));
     // A rollback makes new versions.
     let bytes = |tree: BTreeMap<String, Shown>| {
-        Vec::from_iter(tree.into_iter().map(|(path, shown)| (path, shown.contents)))
+        tree.into_iter().map(|(path, shown)| (path, shown.contents)).collect::<Vec<_>>()
     };
     assert_eq!(bytes(tree(&up, Time::ZERO)), bytes(expected));
     ctl.ok(&format!("undelete {TOP}/deleted"));

@@ -84,7 +84,8 @@ fn an_encrypted_bucket_shows_nothing_and_needs_its_key() {
     drop(ctl.run(["fsck", "--buckets"]).code(0));
 
     let all = cloud.rclone("cat :flat").code(0).stdout;
-    let key_bytes = Vec::from_iter((0..32).map(|n| u8::from_str_radix(&KEY[2 * n..2 * n + 2], 16).unwrap()));
+    let key_bytes =
+        (0..32).map(|n| u8::from_str_radix(&KEY[2 * n..2 * n + 2], 16).unwrap()).collect::<Vec<_>>();
     assert!(all.len() > 10 * MIB);
     assert!(!has(&all, WORDS.as_bytes()) && !has(&all, KEY.as_bytes()) && !has(&all, &key_bytes));
     let log = fs::read_to_string(up.data().join("log/eggsctl.log")).unwrap();

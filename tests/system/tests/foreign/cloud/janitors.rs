@@ -125,7 +125,7 @@ fn each_janitor_has_exports_and_the_others_take_over() {
     let cloud = Cloud::start(Software::Minio);
     let mut cluster = Cluster::start(&cloud);
     let ctl = cluster.ctl.clone();
-    let trees = Vec::from_iter((0..EXPORTS).map(|n| format!("{n:02}")));
+    let trees = (0..EXPORTS).map(|n| format!("{n:02}")).collect::<Vec<_>>();
     let file = |tree: &str, name: &str| cloud.path(&format!("tree/{tree}/{name}"));
     for tree in &trees {
         for name in ["stays", "changes", "goes"] {

@@ -49,7 +49,7 @@ fn an_export_and_the_collector_read_only_what_has_changed() {
     until_complete(&ctl);
     assert!(listed() >= FILES);
 
-    let mut expected = Vec::from_iter((0..FILES).map(|n| format!("f{n}")));
+    let mut expected = (0..FILES).map(|n| format!("f{n}")).collect::<Vec<_>>();
     let is_cheap = (1..=TRIES).any(|n| {
         let before = listed();
         put(&ctl, "/data/f0", format!("try {n}").as_bytes());

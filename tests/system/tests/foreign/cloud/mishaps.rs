@@ -252,7 +252,7 @@ fn shards_go_back(site: &mut Site) {
     drop(site.ctl.restore(&site.disks(), &data, "").code(0));
     site.parts("shard").iter().for_each(|shard| copy(&shard.with_extension("lost").join("clock"), shard));
     let places = site.disks().into_iter().filter(|disk| has_backup(disk));
-    let manifests = Vec::from_iter(places.flat_map(|disk| backup_files(&disk, "manifest")));
+    let manifests = places.flat_map(|disk| backup_files(&disk, "manifest")).collect::<Vec<_>>();
     site.start();
     site.assert_in_doubt(&["has changes that this cluster lacks", "eggsctl restore"]);
     site.ctl.refused("gc run", &["--discard-newer"]);

@@ -92,7 +92,8 @@ fn check_column(destroyer: Destroyer, lowered_blocks: usize, lower: impl Fn(&Ctl
     let cells = prepare(&ctl, destroyer);
     let runtime = runtime();
     let client = runtime.block_on(up.client());
-    let readers = Vec::from_iter(cells.iter().map(|cell| runtime.block_on(client.open(&cell.path)).unwrap()));
+    let readers =
+        cells.iter().map(|cell| runtime.block_on(client.open(&cell.path)).unwrap()).collect::<Vec<_>>();
     let mut spared = BTreeMap::new();
     cells.iter().filter_map(|cell| cell.spared_for).for_each(|need| *spared.entry(need).or_default() += 1);
 
@@ -106,7 +107,7 @@ fn check_column(destroyer: Destroyer, lowered_blocks: usize, lower: impl Fn(&Ctl
         let is_wrong = |(cell, reader): &(&Cell, &FileReader)| {
             cell.spared_for.is_some() == is_spared && has_parity(reader.inode()) != is_spared
         };
-        Vec::from_iter(cells.iter().zip(&readers).filter(is_wrong).map(|(cell, _)| cell.commands))
+        cells.iter().zip(&readers).filter(is_wrong).map(|(cell, _)| cell.commands).collect::<Vec<_>>()
     };
     until("all other files are lowered", TOO_LONG, || wrong(false).is_empty().then_some(()));
     assert_eq!(wrong(true), [""; 0], "these have lost their parity");

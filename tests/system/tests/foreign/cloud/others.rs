@@ -163,7 +163,7 @@ fn only_many_denials_in_a_row_end_a_sync() {
     }
 
     // Every second file is unchanged.
-    let odd = String::from_iter((1..FILES).step_by(2).map(|n| format!(" /b/{n:02}")));
+    let odd = (1..FILES).step_by(2).map(|n| format!(" /b/{n:02}")).collect::<String>();
     ctl.ok(&format!("rm{odd}"));
     cloud.proxy.set_rule(|asked| if asked.is_listing() { Fault::None } else { Fault::Status(403) });
     let denied = denials("s3://eggs/p eggs:/b");

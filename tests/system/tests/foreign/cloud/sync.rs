@@ -53,7 +53,7 @@ fn both_ways_through_faults(software: Software) {
                 crc32fast::hash(&fs::read(path).unwrap()),
             )
         };
-        Vec::from_iter(files_below(&root).into_iter().map(file))
+        files_below(&root).into_iter().map(file).collect::<Vec<_>>()
     };
     assert_eq!(files("back"), files("tree"));
 

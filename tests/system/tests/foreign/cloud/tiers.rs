@@ -183,7 +183,7 @@ fn draining_the_last_bucket_brings_every_span_back() {
     ] {
         let stat = ctl.ok(&format!("stat --json {path}")).json();
         let found = stat["spans"].as_array().unwrap().iter().map(|span| span["parity"].as_u64().unwrap());
-        assert_eq!(Vec::from_iter(found), parities, "{path}");
+        assert_eq!(found.collect::<Vec<_>>(), parities, "{path}");
         assert!(ctl.ok(&format!("cat {path}")).stdout == contents, "{path}");
     }
     ctl.assert_clean();
@@ -246,7 +246,7 @@ fn either_tier_makes_up_for_what_the_other_has_lost() {
             .iter()
             .enumerate()
             .map(|(at, byte)| if at > 8192 && at % 50_000 == 0 { !byte } else { *byte });
-        fs::write(segment, Vec::from_iter(damaged)).unwrap();
+        fs::write(segment, damaged.collect::<Vec<_>>()).unwrap();
     }
     let (up, ctl) = cloud.up();
     assert!(ctl.run(["cat", "/b/f"]).code(0).stdout == contents);

@@ -28,7 +28,7 @@ fn a_bucket_that_keeps_erased_blocks_is_a_finding_until_it_is_mended() {
         until(&format!("doctor says {expected:?}"), TOO_LONG, || {
             let said = ctl.run(["doctor"]).text();
             let found = ["keeping erased", "may keep erased"].into_iter().filter(|text| said.contains(text));
-            (Vec::from_iter(found) == expected).then_some(())
+            (found.collect::<Vec<_>>() == expected).then_some(())
         });
     };
     ctl.ok("mkdir /c");

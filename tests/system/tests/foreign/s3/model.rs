@@ -257,7 +257,7 @@ fn versions_locks_and_permissions_hold_through_every_door() {
     let mut play = |steps: &[Step]| world.play(numbers.next().unwrap(), steps);
     for _ in 0..rounds(1) {
         let steps =
-            Vec::from_iter((FILE_BYTES..).take(STEPS).map(|size| Step { size, seed: random.random() }));
+            (FILE_BYTES..).take(STEPS).map(|size| Step { size, seed: random.random() }).collect::<Vec<_>>();
         let Err(mut failure) = play(&steps) else { continue };
         println!("before shrinking: {failure}\n");
         shrink(steps, |fewer| play(fewer).map_err(|shorter| failure = shorter).is_err());

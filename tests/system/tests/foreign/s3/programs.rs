@@ -24,7 +24,7 @@ fn make_files(folder: &Path) {
 fn assert_same_contents(left: &Path, right: &Path) {
     let contents = |top: &Path| {
         let read = |path: &Path| (path.strip_prefix(top).unwrap().to_owned(), fs::read(path).unwrap());
-        Vec::from_iter(files_below(top).iter().map(|path| read(path)))
+        files_below(top).iter().map(|path| read(path)).collect::<Vec<_>>()
     };
     assert!(contents(left) == contents(right), "{} differs from {}", left.display(), right.display());
 }

@@ -224,8 +224,12 @@ async fn take(client: &Client, step: Step) -> Result<(), ClientError> {
         Step::Purge(path) => {
             let directory = client.resolve(path).await?;
             let listing = client.list_inode(directory, ListOptions { dead: true, ..ListOptions::default() });
-            let deaths =
-                Vec::from_iter(listing.all().await?.iter().filter_map(|entry| Death::of(directory, entry)));
+            let deaths = listing
+                .all()
+                .await?
+                .iter()
+                .filter_map(|entry| Death::of(directory, entry))
+                .collect::<Vec<_>>();
             // What is still needed is spared, and some entries go with others.
             client.purge_many(directory, &deaths).await;
             Ok(())

@@ -53,12 +53,14 @@ fn let_others_in(hosts: &mut Hosts) {
 fn until_backed_up_on(hosts: &Hosts, wanted: &[usize], path: &str) {
     let (ctl, began) = (hosts.ctl(), wall());
     drop(ctl.run_with(["put", "-", path], &bytes(5000, began.0)).code(0));
-    let wanted = BTreeSet::from_iter(wanted.iter().map(|&host| hosts.name(host)));
+    let wanted = wanted.iter().map(|&host| hosts.name(host)).collect::<BTreeSet<_>>();
     until(&format!("{wanted:?} have backups of {path}"), TOO_LONG, || {
         let mut places = ctl.backup_places();
         places.retain(|place| cut(place) > began);
-        let found =
-            BTreeSet::from_iter(places.iter().filter_map(|place| Some(place["host"].as_str()?.to_owned())));
+        let found = places
+            .iter()
+            .filter_map(|place| Some(place["host"].as_str()?.to_owned()))
+            .collect::<BTreeSet<_>>();
         (places.len() == 3 && found == wanted).then_some(())
     });
 }
@@ -70,7 +72,7 @@ fn backups_outlive_the_host_of_the_janitor(hosts: &mut Hosts) {
     let lost = JANITORS.iter().position(|name| *name == chosen).unwrap();
     hosts.kill(lost, JANITORS[lost]);
     hosts.kill_host(lost);
-    let others = Vec::from_iter(all.into_iter().filter(|&host| host != lost));
+    let others = all.into_iter().filter(|&host| host != lost).collect::<Vec<_>>();
     until_backed_up_on(hosts, &others, "/team/without-a-host");
 
     launch(hosts, lost);

@@ -66,7 +66,7 @@ fn a_session_ends_with_the_role_of_its_user() {
     bob.refused("dashboard --role writer", &["needs the role writer"]);
     let on_each = |ctl: &Ctl| {
         let addresses = (0..3).map(|host| format!("--address 127.0.0.1:{}", up.address().port() + host));
-        Vec::from_iter(addresses.map(|address| Browser::logged_in(ctl, &address)))
+        addresses.map(|address| Browser::logged_in(ctl, &address)).collect::<Vec<_>>()
     };
     let browsers = [on_each(&ann), on_each(&bob)].concat();
     for browser in &browsers {

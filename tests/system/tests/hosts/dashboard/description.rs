@@ -38,8 +38,10 @@ impl Description {
         let schema = self.follow(schema);
         let wrong = |what: &str| Err(format!("{place}: {what}: {value}"));
         if let Some(choices) = schema["oneOf"].as_array() {
-            let errors =
-                Vec::from_iter(choices.iter().filter_map(|choice| self.check(choice, value, place).err()));
+            let errors = choices
+                .iter()
+                .filter_map(|choice| self.check(choice, value, place).err())
+                .collect::<Vec<_>>();
             return if errors.len() + 1 == choices.len() { Ok(()) } else { Err(errors.join("; ")) };
         }
         let is_of = |kind: &Value| match text(kind) {
@@ -149,7 +151,7 @@ fn each_route_needs_its_role() {
     let without_example = |(method, path, _): &(String, &str, _)| {
         method == "GET" && !requests.iter().any(|(own, route, _)| own == method && path_of(route) == *path)
     };
-    let simple = Vec::from_iter(description.operations().filter(without_example));
+    let simple = description.operations().filter(without_example).collect::<Vec<_>>();
     requests.extend(simple.into_iter().map(|(_, path, _)| ("GET", path.to_owned(), Value::Null)));
     let shared = json!({ "path": "/d", "seconds": 600 });
     let link = browsers[1].post("/shares", shared.clone()).ok();
@@ -211,12 +213,12 @@ fn every_route_is_described() {
     // A router cannot list its paths, so they are read from its source.
     let mut sources = files_below(&checkout().join("gateways/dashboard/src/api"));
     sources.extend(["gateways/dashboard/src/api.rs", "shuckle/src/web.rs"].map(|file| checkout().join(file)));
-    let sources = Vec::from_iter(sources.iter().map(|file| std::fs::read_to_string(file).unwrap()));
+    let sources = sources.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect::<Vec<_>>();
     let calls = sources.iter().flat_map(|source| source.split(".route(").skip(1));
-    let paths = BTreeSet::from_iter(calls.map(|call| call.split('"').nth(1).unwrap()));
+    let paths = calls.map(|call| call.split('"').nth(1).unwrap()).collect::<BTreeSet<_>>();
     let all = paths.into_iter().flat_map(|path| METHODS.map(|method| (method.to_owned(), path)));
     let served =
-        BTreeSet::from_iter(all.filter(|(method, path)| browser.send(method, path, None).status != 405));
+        all.filter(|(method, path)| browser.send(method, path, None).status != 405).collect::<BTreeSet<_>>();
     assert_eq!(served, description.operations().map(|(method, path, _)| (method, path)).collect());
     up.stop();
 }

@@ -251,7 +251,7 @@ fn pages_have_each_name_once_however_often_it_died() {
             ..Default::default()
         };
         // The deaths of one name fill more than a page of the dead map.
-        for files in [Vec::from_iter((0..300).map(name)), vec![name(100); 2500]] {
+        for files in [(0..300).map(name).collect::<Vec<_>>(), vec![name(100); 2500]] {
             assert!(root.put_many(files.into_iter().map(file).collect()).await.iter().all(Result::is_ok));
         }
         for n in (0..300).filter(|&n| is_deleted(n)) {
@@ -260,7 +260,7 @@ fn pages_have_each_name_once_however_often_it_died() {
     });
     let browser = Browser::at(format!("http://{}", up.address()));
     let all =
-        Vec::from_iter((0..300).map(|n| format!("{}{}", if is_deleted(n) { "-" } else { "" }, name(n))));
+        (0..300).map(|n| format!("{}{}", if is_deleted(n) { "-" } else { "" }, name(n))).collect::<Vec<_>>();
     for limit in [7, 100, 1000] {
         assert_eq!(names(&browser, &format!("path=/&deleted=true&limit={limit}")), all, "{limit}");
     }

@@ -82,7 +82,7 @@ fn a_member_sorts_moves_finds_and_zips() {
 
     let zipped = unzip(&ann, "path=/lab");
     let all = ["x/", "x/..%5C12:30", "x/z/", "x/z/deep/", "x/z/deep/Report", "x/z/é", "y/", "y/B"];
-    assert_eq!(Vec::from_iter(zipped.iter().map(|(name, _)| name.as_str())), all);
+    assert_eq!(zipped.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), all);
     assert!(zipped[4].1 == hex(&large));
     assert_eq!(unzip(&ann, &format!("path=/lab/x/z&names={}", query("é"))), [("é".to_owned(), hex(b"22"))]);
     let then = format!("path=/lab/x&names=a/B&at={}", text(&first["at"]));

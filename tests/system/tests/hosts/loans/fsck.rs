@@ -37,7 +37,7 @@ fn loans_that_come_and_go_are_no_findings() {
     let ctl = cluster.ctl.clone();
     // fsck looks at shards in their order, so it comes to these at different times.
     ctl.ok("mkdir --spread /c/far");
-    let directories = Vec::from_iter((0..120).map(|n| format!("/c/far/{n}")));
+    let directories = (0..120).map(|n| format!("/c/far/{n}")).collect::<Vec<_>>();
     ctl.ok(&format!("mkdir {}", directories.join(" ")));
     cluster.put("/a/f", bytes(2 * MIB, 1));
     let far = format!("{}/f", directories[119]);

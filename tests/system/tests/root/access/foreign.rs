@@ -268,7 +268,7 @@ async fn try_ways(scene: &Scene, ann: &Plain) {
         let list = pb::List { directory: teams, at, want_attributes: true, limit: 1, ..Default::default() };
         let reply = ann.about(teams, Read::List(list.clone())).await;
         let Some(Reply::List(page)) = reply.result else { panic!("{reply:?}") };
-        assert_eq!(Vec::from_iter(page.entries.iter().map(|entry| entry.target)), [scene.own.top]);
+        assert_eq!(page.entries.iter().map(|entry| entry.target).collect::<Vec<_>>(), [scene.own.top]);
         assert!(!page.more && page.looked_at.is_empty(), "{page:?}");
         let only = Some(pb::NamesWanted { names: vec!["foreign".into()] });
         for list in [pb::List { prefix: "f".into(), ..list.clone() }, pb::List { only, ..list }] {

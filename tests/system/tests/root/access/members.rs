@@ -87,7 +87,7 @@ fn a_member_sees_and_restores_her_own_part() {
 
     assert_eq!(ann.names("/"), ["lab", "shared"]);
     let sums = ann.ok("du -d 2 /").text();
-    assert_eq!(BTreeSet::from_iter(sums.lines()), ["7\t/", "5\t/lab", "5\t/lab/x", "2\t/shared"].into());
+    assert_eq!(sums.lines().collect::<BTreeSet<_>>(), ["7\t/", "5\t/lab", "5\t/lab/x", "2\t/shared"].into());
     for command in ["df", "status"] {
         let printed = ann.ok(&format!("{command} --json")).json();
         let column = |field: &str| json!([0, 1, 2].map(|row| &printed["directories"][row][field]));

@@ -57,7 +57,7 @@ fn a_user_lists_the_ways_to_the_grants_now_and_in_the_past() {
         let moved = running.resolve("/other/moved").await.unwrap();
         let options = ListOptions { page: 1, ..ListOptions::default() };
         let entries = running.list_inode(moved, options).all().await.unwrap();
-        assert_eq!(Vec::from_iter(entries.into_iter().map(|entry| entry.name)), ["a", "z"]);
+        assert_eq!(entries.into_iter().map(|entry| entry.name).collect::<Vec<_>>(), ["a", "z"]);
     });
     up.stop();
 }

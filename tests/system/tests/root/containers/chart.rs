@@ -314,7 +314,7 @@ fn gateways_of_the_chart_encrypt_with_the_certificate_of_a_secret() {
     let request = format!(
         "openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=s3 -addext subjectAltName=IP:{address} -keyout {key} -out {certificate}"
     );
-    node.exec_ok(host, &Vec::from_iter(request.split(' ')));
+    node.exec_ok(host, &request.split(' ').collect::<Vec<_>>());
     let read = |file| String::from_utf8(node.exec_ok(host, &["cat", file])).unwrap();
     release.add_secret("tls", &json!({ "tls.key": read(key), "tls.crt": read(certificate) }));
     release.add_login(&node, host, "gateway", "--gateway");

@@ -15,7 +15,7 @@ pub(super) const EAGER: [&str; 2] = ["--lost-after=1s", "--garbage-interval=1s"]
 
 fn start_on<const N: usize>(folder: &Path, drives: &[Drive; N]) -> (Up, Ctl) {
     let flags = drives.iter().map(|drive| drive.flag("0")).chain(EAGER.map(str::to_owned));
-    start(&folder.join("data"), &Vec::from_iter(flags))
+    start(&folder.join("data"), &flags.collect::<Vec<_>>())
 }
 
 fn mount_drives<const N: usize>(folder: &Path, mib: [u64; N]) -> [Drive; N] {
@@ -59,7 +59,8 @@ fn drives_that_return_are_used_again_and_lose_no_space() {
     drop(away);
     assert_eq!((can_lose(&ctl, "devices"), layout(&ctl, "/0")), (1, "2+1".to_owned()));
 
-    let old_blocks = Vec::from_iter(stored_blocks(&disk_of(&drives[0])).into_iter().map(|block| block.id));
+    let old_blocks =
+        stored_blocks(&disk_of(&drives[0])).into_iter().map(|block| block.id).collect::<Vec<_>>();
     let away = take_away(&ctl, &drives[..1]);
     files.until_all_are(&ctl, "mirror2");
     assert_eq!(can_lose(&ctl, "devices"), 1);
@@ -272,7 +273,7 @@ fn at_terminal(ctl: &Ctl, words: &str, typed: &str) -> eggs_tests::Outcome {
     let line =
         std::iter::once(eggsctl.get_program()).chain(eggsctl.get_args()).map(|word| word.to_str().unwrap());
     let mut script = Command::new("script");
-    script.args(["-qec", &Vec::from_iter(line).join(" "), "/dev/null"]);
+    script.args(["-qec", &line.collect::<Vec<_>>().join(" "), "/dev/null"]);
     script.envs(eggsctl.get_envs().filter_map(|(name, value)| Some((name, value?))));
     run(&mut script, typed.as_bytes(), TOO_LONG)
 }

@@ -119,9 +119,10 @@ fn health_is_true_after_every_event_of_the_hardware() {
     use Event::{Add, Corrupt, Drain, FailWrites, Restart, Return, RollBack, Unplug};
     let folder = scratch();
     let mut rng = rng("hardware");
-    let slots =
-        Vec::from_iter((0..rng.random_range(2..=4)).map(|number| new_slot(folder.path(), number, &mut rng)));
-    let flags = Vec::from_iter(slots.iter().map(Slot::flag).chain(EAGER.map(str::to_owned)));
+    let slots = (0..rng.random_range(2..=4))
+        .map(|number| new_slot(folder.path(), number, &mut rng))
+        .collect::<Vec<_>>();
+    let flags = slots.iter().map(Slot::flag).chain(EAGER.map(str::to_owned)).collect::<Vec<_>>();
     let (up, ctl) = start(&folder.path().join("data"), &flags);
     let target = table(slots.len());
     let folder = folder.path().to_owned();
@@ -161,7 +162,7 @@ impl Site {
     }
 
     fn start(&mut self, new_disk: Option<String>) {
-        let flags = Vec::from_iter(EAGER.map(str::to_owned).into_iter().chain(new_disk));
+        let flags = EAGER.map(str::to_owned).into_iter().chain(new_disk).collect::<Vec<_>>();
         let (up, ctl) = start(&self.folder.join("data"), &flags);
         (self.up, self.ctl) = (Some(up), ctl);
         self.was_restarted = true;
@@ -230,7 +231,7 @@ impl Site {
         self.slots.push(new_slot(&self.folder, self.slots.len(), rng));
         self.up.take().unwrap().stop();
         self.start(self.slots.last().map(Slot::flag));
-        let sizes = Vec::from_iter(self.intended().map(|slot| slot.mib));
+        let sizes = self.intended().map(|slot| slot.mib).collect::<Vec<_>>();
         if sizes.len() == 2 && sizes[0] == sizes[1] {
             self.target = 1;
         } else if is_whole {
@@ -278,7 +279,7 @@ impl Site {
                         .all_blocks()
                         .zip(verdicts)
                         .filter(|(_, verdict)| *verdict == BlockVerdict::Right);
-                    let drives = BTreeSet::from_iter(right.map(|(block, _)| block.block_service));
+                    let drives = right.map(|(block, _)| block.block_service).collect::<BTreeSet<_>>();
                     if client.spans(file).await.unwrap() == spans {
                         break drives.len() as i64 - i64::from(spans[0].blocks.as_ref().unwrap().data);
                     }
@@ -301,10 +302,13 @@ impl Site {
         assert!(!is_healthy || spare >= self.target, "{status}");
         assert!(claimed <= spare.max(0), "{status}");
 
-        let mut present = Vec::from_iter(self.slots.iter().filter(|slot| slot.cover.is_none()));
+        let mut present = self.slots.iter().filter(|slot| slot.cover.is_none()).collect::<Vec<_>>();
         present.shuffle(rng);
-        let taken =
-            Vec::from_iter(present.iter().take(claimed as usize).map(|slot| slot.drive.path().to_owned()));
+        let taken = present
+            .iter()
+            .take(claimed as usize)
+            .map(|slot| slot.drive.path().to_owned())
+            .collect::<Vec<_>>();
         let is_taken = |slot: &&mut Slot| taken.iter().any(|path| path == slot.drive.path());
         self.slots.iter_mut().filter(is_taken).for_each(|slot| slot.unplug(&self.ctl));
         if spare >= 0 {

@@ -283,7 +283,10 @@ fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
     (0..8).for_each(|n| drop(up.ctl().run_with(["put", "-", &format!("/once/a/b/{n}")], b"text").ok()));
     let read_small = || {
         let directory = mount.path().join("once/a/b");
-        Vec::from_iter(names(&directory).iter().map(|name| fs::read_to_string(directory.join(name)).unwrap()))
+        names(&directory)
+            .iter()
+            .map(|name| fs::read_to_string(directory.join(name)).unwrap())
+            .collect::<Vec<_>>()
     };
     assert_eq!(read_small(), ["text"; 8]);
     let read = |n: usize| {

@@ -192,7 +192,7 @@ fn a_dead_cache_disk_fails_only_the_files_whose_bytes_it_had() {
 
     // One program writes more files in turn than there are streams. The last one has no name, and is written backwards.
     let contents = bytes(19 * STAGED, 3);
-    let parts = Vec::from_iter((0..).step_by(STAGED).zip(contents.chunks(STAGED)));
+    let parts = (0..).step_by(STAGED).zip(contents.chunks(STAGED)).collect::<Vec<_>>();
     let names = ["a", "b", "c", "d"];
     let files = names.map(|name| File::create(mount.path().join(name)).unwrap());
     let unnamed = tempfile::tempfile_in(mount.path()).unwrap();

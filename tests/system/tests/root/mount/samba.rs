@@ -107,7 +107,7 @@ fn a_share_stores_files_and_shows_snapshots_as_previous_versions() {
     assert_eq!(samba.get("TEAM/Report"), b"third");
 
     let versions = samba.client("allinfo team/report");
-    let listed = Vec::from_iter(versions.lines().filter(|line| line.starts_with("@GMT-")));
+    let listed = versions.lines().filter(|line| line.starts_with("@GMT-")).collect::<Vec<_>>();
     assert_eq!(listed, ["@GMT-2026.12.01-00.00.00", "@GMT-2026.11.30-00.00.00"], "{versions}");
     assert_eq!(samba.get(&format!("{}/team/report", listed[0])), b"second");
     assert!(samba.get(&format!("{}/team/report", listed[1])) == first);

@@ -66,7 +66,7 @@ fn grow() {
         machine.ok("echo 10.77.0.1 eggs1 >> /etc/hosts");
     }
     let [first, second, third] = ["eggs1", "eggs2", "eggs3"].map(|name| &machines[name]);
-    let disks = String::from_iter((0..6).map(|n| format!(" --disk /srv/{n}")));
+    let disks = (0..6).map(|n| format!(" --disk /srv/{n}")).collect::<String>();
     first.ok(&format!("eggsctl up -d {disks}"));
     let sum = first.store();
     follow(&machines, examples("docs/operate/grow.md"));

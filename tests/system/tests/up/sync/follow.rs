@@ -121,7 +121,7 @@ fn a_follower_sends_what_has_changed_and_another_one_takes_over() {
     let [first, second] = ["first", "second"].map(|name| Site::start(folder.path(), name));
     let login = first.login("site", "reader");
     first.change(&["mkdir -p /data/still /data/a/deep /data/logs /data/links/x /data/links/y /data/links/z"]);
-    let still = Vec::from_iter((0..STILL_FILES).map(|number| format!("/data/still/{number}")));
+    let still = (0..STILL_FILES).map(|number| format!("/data/still/{number}")).collect::<Vec<_>>();
     first.change(&[&format!("touch {}", still.join(" ")), "ln -s a/f /data/link"]);
     for file in ["a/f", "a/deep/g", "logs/log", "logs/log.1", "links/x/f", "one"] {
         first.put(&format!("/data/{file}"), LARGE);

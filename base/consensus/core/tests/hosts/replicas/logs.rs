@@ -140,7 +140,7 @@ fn only_a_confirmed_leader_answers_and_its_successor_continues_the_cursor() {
     net.write(1, 1, "a=1");
     let unknown = pb::LogCursor { group: (1 << 16) | u32::from(OTHER.0), ..Default::default() };
     let both = request(vec![cursor(GROUP, (0, 0)), unknown, cursor(OTHER, (0, 0))], READER);
-    let groups = |reply: pb::ReadLogReply| Vec::from_iter(reply.parts.iter().map(|part| part.group));
+    let groups = |reply: pb::ReadLogReply| reply.parts.iter().map(|part| part.group).collect::<Vec<_>>();
     assert_eq!(groups(net.read_log(1, both.clone())), [3, 4]);
     net.make_leader(OTHER, 2);
     assert_eq!(groups(net.read_log(1, both.clone())), [3]);
@@ -172,7 +172,7 @@ fn a_reply_is_bounded_and_has_the_groups_without_news() {
     let (behind, idle) = (cursor(GROUP, (end, term)), cursor(OTHER, (2, term)));
     let mut shape = |groups| {
         let parts = net.read_log(1, request(groups, 0)).parts;
-        Vec::from_iter(parts.iter().map(|part| (part.group, part.entries.len(), part.end.is_some())))
+        parts.iter().map(|part| (part.group, part.entries.len(), part.end.is_some())).collect::<Vec<_>>()
     };
     assert_eq!(shape(vec![behind, idle]), [(3, 1, false), (4, 0, true)]);
     assert_eq!(shape(vec![behind, cursor(OTHER, (0, 0))]), [(3, 1, false)]);

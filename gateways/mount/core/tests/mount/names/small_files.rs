@@ -63,7 +63,7 @@ fn files_are_fetched_in_the_order_of_names_or_of_numbers() {
 fn nothing_is_fetched_for_another_order_or_for_long_files() {
     let mut world = World::new();
     let files = listed(&mut world, "small", 1000);
-    let shuffled = Vec::from_iter((0..FILES).map(|n| files[n * 29 % FILES]));
+    let shuffled = (0..FILES).map(|n| files[n * 29 % FILES]).collect::<Vec<_>>();
     assert_eq!(read(&mut world, &shuffled), (Vec::new(), 0));
     let files = listed(&mut world, "long", 1 << 20);
     assert_eq!(read(&mut world, &files), (Vec::new(), 0));

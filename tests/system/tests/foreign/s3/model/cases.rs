@@ -77,7 +77,7 @@ fn features_meet_as_the_manual_says() {
     let mut failures = Vec::new();
     for (name, script) in CASES {
         let outcome = round.shell("admin", &format!("LINKS={links}; set -x; {script}"));
-        let last = Vec::from_iter(outcome.stderr.lines().rev().take(12));
+        let last = outcome.stderr.lines().rev().take(12).collect::<Vec<_>>();
         failures.extend((outcome.code != Some(0)).then(|| format!("{name}: {last:#?}")));
     }
     round.end();

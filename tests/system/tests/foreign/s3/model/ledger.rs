@@ -87,8 +87,9 @@ impl Ledger {
     pub fn check_restores(&self, is_versioned: impl Fn(&str) -> bool) -> Result<(), String> {
         for (step, Moment { newest, tree, .. }) in self.moments.iter().enumerate() {
             let paths = self.versions.iter().map(|version| &version.path).chain(tree.keys());
-            for path in
-                BTreeSet::from_iter(paths.filter(|path| is_versioned(path) && !self.thinned.contains(*path)))
+            for path in paths
+                .filter(|path| is_versioned(path) && !self.thinned.contains(*path))
+                .collect::<BTreeSet<_>>()
             {
                 let mut then = of_path(&self.versions, path);
                 then.retain(|version| version.time <= *newest);

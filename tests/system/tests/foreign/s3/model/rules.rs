@@ -38,9 +38,10 @@ impl Round<'_> {
         let listed = self.versions(1000)?;
         let paged = self.versions(2)?;
         let files = |all: &[(Version, bool)]| {
-            Vec::from_iter(
-                all.iter().filter(|(version, is_latest)| version.size.is_some() || *is_latest).cloned(),
-            )
+            all.iter()
+                .filter(|(version, is_latest)| version.size.is_some() || *is_latest)
+                .cloned()
+                .collect::<Vec<_>>()
         };
         ensure(files(&paged) == files(&listed), || {
             format!("pages have {paged:#?}, and the whole list {listed:#?}")
@@ -102,11 +103,11 @@ impl Round<'_> {
 
     fn check_versions(&mut self, action: &Action, outcome: &Outcome, tree: &Tree) -> Verdict {
         let listed = self.versions(1000)?;
-        let ids = BTreeSet::from_iter(listed.iter().map(|(version, _)| (&version.path, &version.id)));
+        let ids = listed.iter().map(|(version, _)| (&version.path, &version.id)).collect::<BTreeSet<_>>();
         ensure(ids.len() == listed.len(), || format!("an id is there twice: {listed:#?}"))?;
         let latest = listed.iter().filter(|(_, is_latest)| *is_latest);
         let objects =
-            Tree::from_iter(latest.filter_map(|(version, _)| Some((version.path.clone(), version.size?))));
+            latest.filter_map(|(version, _)| Some((version.path.clone(), version.size?))).collect::<Tree>();
         let files = tree.iter().filter(|(path, _)| !path.starts_with(&self.plain));
         ensure(files.eq(&objects), || {
             format!("the files are {tree:#?}, and the latest versions {objects:#?}")
@@ -195,7 +196,7 @@ impl Round<'_> {
         let readable =
             |paths: Vec<String>| self.shell("admin", &format!("readable {}", paths.join(" "))).text();
         let open = readable(tree.keys().cloned().collect());
-        let closed = Vec::from_iter(tree.keys().filter(|path| !open.lines().any(|line| line == *path)));
+        let closed = tree.keys().filter(|path| !open.lines().any(|line| line == *path)).collect::<Vec<_>>();
         let first_with =
             |path: &String| self.ledger.moments.iter().find(|moment| moment.tree.contains_key(path));
         let past = closed.iter().flat_map(|path| {
