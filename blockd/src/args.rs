@@ -137,9 +137,10 @@ pub fn open_buckets(
     if !addresses.is_empty() {
         BucketKey::from_environment()?;
     }
-    let open = |(index, address): (usize, &Address)| match addresses[..index].contains(address) {
-        true => Err(format!("{address}: it is given twice")),
-        false => {
+    let open = |(index, address): (usize, &Address)| {
+        if addresses[..index].contains(address) {
+            Err(format!("{address}: it is given twice"))
+        } else {
             eggs_cloud::Bucket::open(address.clone(), settings).map_err(|error| format!("{address}: {error}"))
         }
     };
@@ -183,10 +184,8 @@ impl DisksArgs {
             Some(name) => name.clone(),
             None => host.name()?,
         };
-        let vacant = match self.no_format {
-            true => Vacant::Lost,
-            false => Vacant::Ask { replaced: self.replaced.clone() },
-        };
+        let vacant =
+            if self.no_format { Vacant::Lost } else { Vacant::Ask { replaced: self.replaced.clone() } };
         let config = |spec: &DiskSpec| DiskConfig {
             path: spec.path.clone(),
             storage_class: spec.storage_class,

@@ -337,9 +337,10 @@ impl Bucket {
         // A tool that has copied the bucket may have left the metadata out.
         let has_other_crc =
             found.metadata.get(CRC).is_some_and(|crc| *crc != coding.noted_crc(&path, expected.crc));
-        match found.size == coding.stored_size(expected.size.into()) && !has_other_crc {
-            true => Ok(()),
-            false => Err(self.refusal(BlockError::Corrupt, path)),
+        if found.size == coding.stored_size(expected.size.into()) && !has_other_crc {
+            Ok(())
+        } else {
+            Err(self.refusal(BlockError::Corrupt, path))
         }
     }
 

@@ -79,9 +79,10 @@ impl Client {
     }
 
     pub async fn check_not_granted(&self, inode: InodeId, path: &str) -> Result<()> {
-        match inode.is_directory() && self.settings_of(inode).await?.contains(&Setting::Grants) {
-            true => Err(ClientError::refused(Refusal::Other, "it has grants", path)),
-            false => Ok(()),
+        if inode.is_directory() && self.settings_of(inode).await?.contains(&Setting::Grants) {
+            Err(ClientError::refused(Refusal::Other, "it has grants", path))
+        } else {
+            Ok(())
         }
     }
 

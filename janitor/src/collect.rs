@@ -201,9 +201,10 @@ async fn due(context: &Context, share: Share) -> (Vec<pb::ListDueReply>, bool) {
     let visits = replies.iter().filter(|reply| !reply.directories.is_empty()).map(first);
     let due_at = visits.min().map(|visit| Time(visit.saturating_add(context.grace_ns())));
     // The host that is silent may be the one that is furthest behind. A job that makes no progress stays late, too.
-    match is_whole && (due_at.is_some() || job::next(context).is_none()) {
-        true => context.lateness.lock().found(due_at, context.now()),
-        false => context.lateness.lock().asked(context.now()),
+    if is_whole && (due_at.is_some() || job::next(context).is_none()) {
+        context.lateness.lock().found(due_at, context.now());
+    } else {
+        context.lateness.lock().asked(context.now());
     }
     (replies, is_whole)
 }

@@ -74,9 +74,10 @@ fn due(map: &pb::ClusterMapReply) -> impl Iterator<Item = (&pb::BlockServiceInfo
 /// Works on a scrub for one turn, and stores the progress. Returns whether there was any.
 async fn take_turn(context: &Context, disk: &pb::BlockServiceInfo, before: pb::DiskScrub) -> bool {
     let mut scrub = before;
-    let worked = match scrub.is_checked() {
-        false => check(context, BlockServiceId(disk.id), &mut scrub).await,
-        true => sweep(context, disk, &mut scrub).await,
+    let worked = if scrub.is_checked() {
+        sweep(context, disk, &mut scrub).await
+    } else {
+        check(context, BlockServiceId(disk.id), &mut scrub).await
     };
     if let Err(error) = worked {
         tracing::debug!(path = disk.path, error, "the scrub of a disk waits");

@@ -96,9 +96,10 @@ impl Round {
         collect_next(context, &round).await;
         let backed_up = std::mem::take(&mut round.lock().backed_up);
         if !backed_up.is_empty() && !Destruction::Erasure.waits(&map) {
-            match context.works() {
-                true => context.backups.catch_up().await,
-                false => ask_for_backups(context, &map, &backed_up).await,
+            if context.works() {
+                context.backups.catch_up().await;
+            } else {
+                ask_for_backups(context, &map, &backed_up).await;
             }
             round.lock().next.extend(backed_up);
         }
@@ -140,9 +141,10 @@ impl Round {
         if self.erased > 0 || self.is_unsure != before.is_unsure {
             context.board.update(Garbage, 0, context.now(), |task| {
                 task.spans_done += self.erased;
-                task.state = match self.is_unsure {
-                    true => UNSURE.to_owned(),
-                    false => format!("blocks erased since the start: {}", task.spans_done),
+                task.state = if self.is_unsure {
+                    UNSURE.to_owned()
+                } else {
+                    format!("blocks erased since the start: {}", task.spans_done)
                 };
             });
         }
@@ -243,11 +245,13 @@ async fn collect_next(context: &Context, round: &Mutex<Round>) {
     let map = &context.map.get();
     let promises = &context.backups.promises(map);
     let of_shard = |shard: ShardId| async move {
-        let horizon = match context.is_chosen(map) {
+        let horizon = if Destruction::Erasure.waits(map) {
             // The shard lists nothing then, but still says whether it is sure of its loans.
-            _ if Destruction::Erasure.waits(map) => Some(pb::GarbageHorizon::default()),
-            true => promises.as_ref().map(|promises| promises.horizon(shard.into(), now)),
-            false => Some(horizon::published(backups::report(map), shard.into(), now)),
+            Some(pb::GarbageHorizon::default())
+        } else if context.is_chosen(map) {
+            promises.as_ref().map(|promises| promises.horizon(shard.into(), now))
+        } else {
+            Some(horizon::published(backups::report(map), shard.into(), now))
         };
         if let Err(error) = collect(context, shard, horizon, round).await {
             tracing::debug!(%shard, %error, "garbage not collected yet");

@@ -76,9 +76,10 @@ impl Watch {
     async fn look_at_quotas(&mut self, context: &Context) -> eggs_trees::Result<bool> {
         let root = context.upkeep.stored_totals(InodeId::ROOT).await.map_err(about_cluster)?;
         let has_quotas = root.and_then(|report| report.totals).is_some_and(|totals| totals.quotas > 0);
-        let quotas = match has_quotas {
-            true => Trees::new(&context.client).quotas_with_inodes(&ClusterPath::root()).await?,
-            false => Vec::new(),
+        let quotas = if has_quotas {
+            Trees::new(&context.client).quotas_with_inodes(&ClusterPath::root()).await?
+        } else {
+            Vec::new()
         };
         let exceeded = quotas
             .iter()

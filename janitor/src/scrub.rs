@@ -106,9 +106,10 @@ fn tell(context: &Context, round: &Round, shards: u64, last: Option<Time>) {
         task.bytes_done = round.bytes_checked;
         task.bytes_total = 0;
         let ago = |at: Time| humantime::format_duration(Duration::from_secs(now.since(at).as_secs()));
-        let oldest = match round.oldest.is_unset() {
-            true => "there were no files at the last pass".to_owned(),
-            false => format!("every file was looked at within {}", ago(round.oldest)),
+        let oldest = if round.oldest.is_unset() {
+            "there were no files at the last pass".to_owned()
+        } else {
+            format!("every file was looked at within {}", ago(round.oldest))
         };
         task.state = match (shards, last) {
             (256, Some(_)) => format!("{} of {} files were due; {oldest}", round.files_checked, round.files),

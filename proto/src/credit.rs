@@ -83,9 +83,10 @@ impl pb::FullQuota {
     /// The refusal of `wanted`. Clients of 0.3.0 show what follows its first colon.
     pub fn refusal(&self, code: impl ServiceError, wanted: Amount) -> pb::Error {
         let limit = self.quota.unwrap_or_default().limit();
-        let limit = match wanted.bytes > self.room.unwrap_or_default().bytes {
-            true => text::size(limit.bytes),
-            false => text::count(limit.entries, "file", "files"),
+        let limit = if wanted.bytes > self.room.unwrap_or_default().bytes {
+            text::size(limit.bytes)
+        } else {
+            text::count(limit.entries, "file", "files")
         };
         code.with(format_args!("quota: {OVER_QUOTA} (the limit is {limit})"))
     }

@@ -161,11 +161,10 @@ pub fn locked(policies: &Policies) -> Option<bool> {
 
 /// What a directory says itself.
 pub fn own(own: &Policies) -> Option<Retention> {
-    match keeps_all(own) {
-        true => {
-            Some(Retention { kept: Some(of_snapshot(SnapshotPolicy::default())), ..Retention::default() })
-        }
-        false => own.retention.clone(),
+    if keeps_all(own) {
+        Some(Retention { kept: Some(of_snapshot(SnapshotPolicy::default())), ..Retention::default() })
+    } else {
+        own.retention.clone()
     }
 }
 

@@ -290,15 +290,10 @@ impl Handler {
         };
         let session = SessionId(header.session);
         let (consensus, group) = (&self.shell.consensus, GroupId::from(shard));
-        let applied = match is_bulk {
-            true => {
-                self.shell
-                    .agreed(group, consensus.write_bulk(group, session, header.sequence, prepare))
-                    .await?
-            }
-            false => {
-                self.shell.agreed(group, consensus.write(group, session, header.sequence, prepare)).await?
-            }
+        let applied = if is_bulk {
+            self.shell.agreed(group, consensus.write_bulk(group, session, header.sequence, prepare)).await?
+        } else {
+            self.shell.agreed(group, consensus.write(group, session, header.sequence, prepare)).await?
         };
         if let Some(lack) = lacking.get() {
             return Ok(Attempt::Lacks(lack.clone()));

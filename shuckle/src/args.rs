@@ -36,13 +36,14 @@ impl FoundingArgs {
     /// For people: the registry in `directory` would found a second cluster.
     pub fn check(&self, directory: &Path, host: &str, advertised: &str) -> Result<(), String> {
         let is_alone = self.peers.iter().all(|peer| peer == advertised);
-        match self.founded && is_alone && !directory.join("FORMAT").exists() {
-            true => Err(format!(
+        if self.founded && is_alone && !directory.join("FORMAT").exists() {
+            Err(format!(
                 "{} is empty, but the cluster already exists: run `eggsctl host replace {host}`, or `eggsctl restore` if no \
                  other host has the metadata",
                 directory.display()
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

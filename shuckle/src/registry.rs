@@ -214,9 +214,10 @@ impl Registry {
         bind_to_secret(&mut op, &self.inner.secret.trust().authority());
         if matches!(op, Op::RegisterStore(_) | Op::RegisterBlockServices(_)) {
             let mut health = self.inner.health.lock();
-            match passed_on {
-                true => health.passed_on(&op, self.inner.stopwatch.now()),
-                false => health.came_directly(&op),
+            if passed_on {
+                health.passed_on(&op, self.inner.stopwatch.now());
+            } else {
+                health.came_directly(&op);
             }
         }
         if let Op::RegisterJanitor(pb::RegisterJanitor { backups: Some(report), .. }) = &mut op {
@@ -459,11 +460,10 @@ impl Registry {
             }
         };
         let written = async {
-            match sets_replicas {
-                true => self.inner.placement.write(write, prepare).await,
-                false => {
-                    self.inner.shell.consensus.write(GROUP, write.session, write.sequence, prepare).await
-                }
+            if sets_replicas {
+                self.inner.placement.write(write, prepare).await
+            } else {
+                self.inner.shell.consensus.write(GROUP, write.session, write.sequence, prepare).await
             }
         };
         let applied = self.inner.shell.agreed(GROUP, written).await?;

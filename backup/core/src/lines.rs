@@ -66,9 +66,10 @@ pub async fn is_continued(
     let is_continued = newest.cluster_id[..] == cluster.0[..]
         && knows_reign_of(source, newest).await?
         && has_entries_of(source, place, newest).await?;
-    match is_continued || source.review().knows(newest) {
-        true => Ok(is_continued),
-        false => Err(BackupError::Ahead(Time(newest.cut))),
+    if is_continued || source.review().knows(newest) {
+        Ok(is_continued)
+    } else {
+        Err(BackupError::Ahead(Time(newest.cut)))
     }
 }
 

@@ -109,9 +109,10 @@ impl Data {
         let mut hosts = self.hosts();
         hosts.retain(|host| STORES.iter().any(|name| host.join(name).exists()));
         let is_complete = |name: &&str| hosts.iter().any(|host| looks_complete(&host.join(name), name));
-        match STORES.iter().all(is_complete) && !backup.is_some_and(|backup| is_older_than(&hosts, backup)) {
-            true => Err(Error::HasStores(self.path.clone())),
-            false => Ok(()),
+        if STORES.iter().all(is_complete) && !backup.is_some_and(|backup| is_older_than(&hosts, backup)) {
+            Err(Error::HasStores(self.path.clone()))
+        } else {
+            Ok(())
         }
     }
 
@@ -272,9 +273,10 @@ pub(super) fn aside_name(cluster: ClusterId) -> String {
 /// Refuses root where another user runs the services, who could not open the files that root makes.
 pub(super) fn check_owner(path: &Path) -> Result {
     let owner = path.metadata().map_err(about(path))?.uid();
-    match rustix::process::geteuid().is_root() && owner != 0 {
-        true => Err(Error::OtherUser { path: path.to_owned(), owner }),
-        false => Ok(()),
+    if rustix::process::geteuid().is_root() && owner != 0 {
+        Err(Error::OtherUser { path: path.to_owned(), owner })
+    } else {
+        Ok(())
     }
 }
 

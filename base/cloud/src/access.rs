@@ -138,9 +138,10 @@ impl Access {
 type Check = fn(&str, String) -> Result<String>;
 
 fn word(name: &str, value: String) -> Result<String> {
-    match value.bytes().all(|byte| byte.is_ascii_graphic()) {
-        true => Ok(value),
-        false => Err(unusable(format!("{name} has spaces or other characters that it cannot have"))),
+    if value.bytes().all(|byte| byte.is_ascii_graphic()) {
+        Ok(value)
+    } else {
+        Err(unusable(format!("{name} has spaces or other characters that it cannot have")))
     }
 }
 
@@ -148,9 +149,10 @@ fn url(name: &str, value: String) -> Result<String> {
     let url = word(name, value)?;
     let is_plain =
         matches!(url.split_once("://"), Some(("http" | "https", _))) && !url.contains(['@', '?', '#']);
-    match is_plain && reqwest::Url::parse(&url).is_ok() {
-        true => Ok(url),
-        false => Err(unusable(format!("{name} is not of the form https://HOST[:PORT][/PATH]"))),
+    if is_plain && reqwest::Url::parse(&url).is_ok() {
+        Ok(url)
+    } else {
+        Err(unusable(format!("{name} is not of the form https://HOST[:PORT][/PATH]")))
     }
 }
 

@@ -91,9 +91,10 @@ impl Address {
     /// A path that ends with a `/` is that of a directory's marker.
     pub(crate) fn path(&self, path: &str) -> Result<Path> {
         let key = self.key(path);
-        match self.is_valid_key(key.strip_suffix('/').unwrap_or(&key)) {
-            true => Ok(crate::raw::path_of(&key)),
-            false => Err(Error::new(ErrorKind::InvalidKey, "is not a valid key of an object")),
+        if self.is_valid_key(key.strip_suffix('/').unwrap_or(&key)) {
+            Ok(crate::raw::path_of(&key))
+        } else {
+            Err(Error::new(ErrorKind::InvalidKey, "is not a valid key of an object"))
         }
     }
 }

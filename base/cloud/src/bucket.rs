@@ -248,10 +248,11 @@ impl Bucket {
         let deadline = Instant::now() + self.timeout;
         let mut pause = FIRST_PAUSE;
         loop {
-            let outcome = match self.has_deadline {
+            let outcome = if self.has_deadline {
                 // The library needs a moment to say why it gives up.
-                true => timeout_at(deadline + PAUSE_MAX + self.timeout / 2, request()).await,
-                false => Ok(request().await),
+                timeout_at(deadline + PAUSE_MAX + self.timeout / 2, request()).await
+            } else {
+                Ok(request().await)
             };
             match outcome {
                 Ok(Err(error)) if error.kind() == ErrorKind::Away && Instant::now() + pause < deadline => {

@@ -129,9 +129,10 @@ fn text(value: &HeaderValue) -> String {
 /// A value that a header would change becomes an encoded word of RFC 2047, as in S3.
 fn encode(value: &str) -> String {
     let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic());
-    match value.is_empty() || value.split(' ').all(is_word) && !value.contains("=?") {
-        true => value.to_owned(),
-        false => format!("=?UTF-8?B?{}?=", BASE64.encode(value.as_bytes())),
+    if value.is_empty() || value.split(' ').all(is_word) && !value.contains("=?") {
+        value.to_owned()
+    } else {
+        format!("=?UTF-8?B?{}?=", BASE64.encode(value.as_bytes()))
     }
 }
 

@@ -48,9 +48,12 @@ pub(crate) fn is_in_hex(path: &Path) -> bool {
 fn with_real_key(url_path: &str) -> Option<String> {
     let (bucket, last) = url_path.rsplit_once('/')?;
     let key = HEXLOWER.decode(last.strip_prefix(MARK)?.as_bytes()).ok()?;
-    let encoded = key.iter().map(|&byte| match byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let encoded = key.iter().map(|&byte| {
+        if byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     });
     let separator = if key.is_empty() && !bucket.is_empty() { "" } else { "/" };
     Some(format!("{bucket}{separator}{}", encoded.collect::<String>()))

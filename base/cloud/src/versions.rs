@@ -211,9 +211,12 @@ fn unless_refused<T>(answer: Result<T>) -> Result<Option<T>> {
 }
 
 fn parameter(name: &str, value: &str) -> String {
-    let encoded = value.bytes().map(|byte| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let encoded = value.bytes().map(|byte| {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     });
     format!("&{name}={}", encoded.collect::<String>())
 }

@@ -119,9 +119,10 @@ impl LogFiles {
         };
         let engine =
             Engine::open_with_file_system(config, Arc::new(LogDisk::new(directory))).map_err(|error| {
-                match is_damage(&error) {
-                    true => ConsensusError::Damaged(format!("log in {}: {error}", log.display())),
-                    false => failed(&error),
+                if is_damage(&error) {
+                    ConsensusError::Damaged(format!("log in {}: {error}", log.display()))
+                } else {
+                    failed(&error)
                 }
             })?;
         sync_directory(directory).map_err(|error| failed(&error))?;

@@ -130,9 +130,10 @@ fn missing_arguments(
         let is_overridden =
             flags.any(|flag| is_given(flag) && (rules_out(flag, arg) || rules_out(arg, flag)));
         for value in layers.remove(id).filter(|_| !is_overridden).unwrap_or_default() {
-            match is_switch(arg) {
-                true => arguments.extend((value == "true").then(|| format!("--{long}").into())),
-                false => arguments.push(OsString::from_iter([format!("--{long}=").into(), value])),
+            if is_switch(arg) {
+                arguments.extend((value == "true").then(|| format!("--{long}").into()));
+            } else {
+                arguments.push(OsString::from_iter([format!("--{long}=").into(), value]));
             }
         }
     }

@@ -40,9 +40,10 @@ pub async fn check(bound: SocketAddr, advertised: &str, shuckles: &[String]) -> 
     let others = format!("shuckle is on another host ({shuckle}), which must reach this one");
     if bound.ip().is_loopback() {
         // Another program, such as a proxy, may listen there for it.
-        return match here_only || is_free(advertised).await {
-            true => Err(format!("only this host can reach {bound}, and {others}: give --listen {ours}")),
-            false => Ok(()),
+        return if here_only || is_free(advertised).await {
+            Err(format!("only this host can reach {bound}, and {others}: give --listen {ours}"))
+        } else {
+            Ok(())
         };
     }
     Err(format!("only this host can reach --advertise {advertised}, and {others}: give --advertise {ours}"))

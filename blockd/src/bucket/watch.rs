@@ -205,9 +205,10 @@ impl Bucket {
             }
             found.clone()
         });
-        match known == found {
-            true => Ok(()),
-            false => Err(Unusable::Failed(format!("the encryption in its object {IDENTITY} was changed"))),
+        if known == found {
+            Ok(())
+        } else {
+            Err(Unusable::Failed(format!("the encryption in its object {IDENTITY} was changed")))
         }
     }
 

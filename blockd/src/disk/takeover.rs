@@ -22,9 +22,8 @@ impl Disk {
         if !owned_identity(self.path()).is_some_and(|(identity, owner)| may(identity.service, owner)) {
             return false;
         }
-        let taken = OfflineDisk::open(self.path()).and_then(|disk| match may(disk.service(), disk.owner()) {
-            true => disk.take_over(ours).map(|()| true),
-            false => Ok(false),
+        let taken = OfflineDisk::open(self.path()).and_then(|disk| {
+            if may(disk.service(), disk.owner()) { disk.take_over(ours).map(|()| true) } else { Ok(false) }
         });
         let path = self.path().display();
         let why = taken.as_ref().err().map(ToString::to_string);

@@ -245,10 +245,7 @@ impl Store {
 
     fn check_writable(&self) -> Result<(), StoreError> {
         self.still_there()?;
-        match self.read_only || self.mounted_read_only() {
-            true => Err(BlockError::ReadOnly.into()),
-            false => Ok(()),
-        }
+        if self.read_only || self.mounted_read_only() { Err(BlockError::ReadOnly.into()) } else { Ok(()) }
     }
 
     fn backup_folder(&self) -> Result<Option<BackupFolder>, StoreError> {

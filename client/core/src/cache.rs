@@ -127,9 +127,10 @@ impl Cells {
             .zip(sums.as_chunks::<4>().0)
             .map(|(at, sum)| {
                 let length = PAGE_BYTES.min(self.range.end - at);
-                match pages.bytes.contains(&at) {
-                    true => Crc::of(&bytes[(at - pages.bytes.start) as usize..][..length as usize]),
-                    false => Crc::new(u32::from_le_bytes(*sum), length.into()),
+                if pages.bytes.contains(&at) {
+                    Crc::of(&bytes[(at - pages.bytes.start) as usize..][..length as usize])
+                } else {
+                    Crc::new(u32::from_le_bytes(*sum), length.into())
                 }
             })
             .collect::<Vec<_>>();

@@ -42,12 +42,11 @@ pub fn is_interactive() -> bool {
 
 /// What was pasted: a line at a terminal, which does not show it, else all of standard input.
 pub async fn pasted(question: &str) -> Outcome<String> {
-    match io::stdin().is_terminal() {
-        true => {
-            let _hidden = Hidden::begin();
-            line(question).await
-        }
-        false => read(|text| io::stdin().take(PASTED_BYTES_MAX).read_to_string(text)).await,
+    if io::stdin().is_terminal() {
+        let _hidden = Hidden::begin();
+        line(question).await
+    } else {
+        read(|text| io::stdin().take(PASTED_BYTES_MAX).read_to_string(text)).await
     }
 }
 

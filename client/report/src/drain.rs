@@ -34,9 +34,10 @@ pub fn drain_risks(
     host: &str,
     moves_blocks: bool,
 ) -> FlagChange {
-    let (ids, set) = match moves_blocks {
-        true => (leaving_disks(map, host).iter().map(|disk| disk.id).collect(), flags::DECOMMISSIONED),
-        false => (disks_of(map, host), flags::NO_WRITE),
+    let (ids, set) = if moves_blocks {
+        (leaving_disks(map, host).iter().map(|disk| disk.id).collect(), flags::DECOMMISSIONED)
+    } else {
+        (disks_of(map, host), flags::NO_WRITE)
     };
     FlagChange::of(map, policies, &ids, set, 0)
 }

@@ -110,9 +110,10 @@ pub struct Goal {
 
 impl Goal {
     fn voters(&self, place: &pb::GroupPlace) -> Vec<u64> {
-        match self.wanted.is_empty() {
-            true => wanted(place).to_vec(),
-            false => self.wanted.iter().map(|store| store.0).collect(),
+        if self.wanted.is_empty() {
+            wanted(place).to_vec()
+        } else {
+            self.wanted.iter().map(|store| store.0).collect()
         }
     }
 
@@ -146,11 +147,14 @@ enum Stage {
 impl Goal {
     fn look(&self, stage: Stage, view: &View<'_>) -> Stage {
         let (Stage::Open { overruled }, Some(place)) = (stage, view.group(self.group)) else { return stage };
-        match self.is_overruled(place) {
-            _ if self.is_reached(place) => Stage::Reached,
-            true if overruled + 1 >= OVERRULED_LOOKS => Stage::Overruled,
-            true => Stage::Open { overruled: overruled + 1 },
-            false => Stage::Open { overruled: 0 },
+        if self.is_reached(place) {
+            Stage::Reached
+        } else if !self.is_overruled(place) {
+            Stage::Open { overruled: 0 }
+        } else if overruled + 1 >= OVERRULED_LOOKS {
+            Stage::Overruled
+        } else {
+            Stage::Open { overruled: overruled + 1 }
         }
     }
 }

@@ -118,10 +118,9 @@ fn lost_protection(
     let fitting = policy::fitting(policies)?;
     let (_, usual) = policy::longest_span(policies)?;
     let pool = Pool::of(fitting.fit(), usual.storage_class);
-    let [old, new] = [map, after].map(Hardware::of).map(|hardware| match of_all_files {
-        true => hardware.goal(pool),
-        false => hardware.protection(pool, 0),
-    });
+    let [old, new] = [map, after]
+        .map(Hardware::of)
+        .map(|hardware| if of_all_files { hardware.goal(pool) } else { hardware.protection(pool, 0) });
     let parity = new.parity.max(fitting.parity_min);
     let outcome = match (parity < old.parity, old.survives_domain && !new.survives_domain) {
         (true, true) if parity > 0 => format!("{}, and maybe not that of a failure domain", survival(parity)),

@@ -352,9 +352,10 @@ impl Client {
                 ("not listed", place, format!("cannot be listed: {}", shortened(why)))
             }
             Suspicion::StuckLock(shard, lock) => {
-                let what = match lock.name.is_empty() {
-                    true => format!("directory {}", InodeId(lock.directory)),
-                    false => format!("'{}' in {}", lock.name.escape_ascii(), InodeId(lock.directory)),
+                let what = if lock.name.is_empty() {
+                    format!("directory {}", InodeId(lock.directory))
+                } else {
+                    format!("'{}' in {}", lock.name.escape_ascii(), InodeId(lock.directory))
                 };
                 let by = TransactionId(lock.transaction);
                 let message = format!("{what} is locked by transaction {by}, which is over");

@@ -103,9 +103,10 @@ impl Client {
             let reason = "only files and directories can be shared";
             return Err(ClientError::refused(Refusal::Invalid, reason, String::from_utf8_lossy(&path)));
         }
-        let (directory, name) = match found.inode.is_directory() {
-            true => (found.inode, &b""[..]),
-            false => (found.directory, path.rsplit(|&byte| byte == b'/').next().unwrap_or_default()),
+        let (directory, name) = if found.inode.is_directory() {
+            (found.inode, &b""[..])
+        } else {
+            (found.directory, path.rsplit(|&byte| byte == b'/').next().unwrap_or_default())
         };
         // Otherwise the link would show whatever its maker is granted there later.
         if !self.reads_all_of(directory).await? {

@@ -69,9 +69,10 @@ impl Space {
         disks.iter().filter(|disk| !flags::is_bucket(disk.flags)).fold(Space::default(), |sum, disk| Space {
             capacity: sum.capacity.saturating_add(disk.capacity_bytes),
             used: sum.used.saturating_add(disk.used_bytes),
-            available: match flags::writable(disk.flags) {
-                true => sum.available.saturating_add(disk.available_bytes),
-                false => sum.available,
+            available: if flags::writable(disk.flags) {
+                sum.available.saturating_add(disk.available_bytes)
+            } else {
+                sum.available
             },
         })
     }

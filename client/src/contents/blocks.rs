@@ -299,10 +299,12 @@ impl Shared {
         let (map, shared) = (self.map(), self.clone());
         move |service| {
             let is_slow = || shared.latencies.lock().is_slow(service, shared.elapsed());
-            match map.readable(service) {
-                false => Standing::Avoided,
-                true if shared.options.hedge && (is_slow() || shared.is_silent(service)) => Standing::Slow,
-                true => Standing::Good,
+            if !map.readable(service) {
+                Standing::Avoided
+            } else if shared.options.hedge && (is_slow() || shared.is_silent(service)) {
+                Standing::Slow
+            } else {
+                Standing::Good
             }
         }
     }

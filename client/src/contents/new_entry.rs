@@ -294,9 +294,10 @@ impl<'a> NewEntry<'a> {
             let (parent, name) = self.place(InodeType::File).await?;
             self.size_hint = Some(source.size());
             let mut writer = self.writer_in(&parent, &name)?;
-            match parent.would_share(source).await? {
-                true => writer.write_range(source, 0..source.size(), &mut self.progress).await?,
-                false => writer.write_copy(source, &mut self.progress).await?,
+            if parent.would_share(source).await? {
+                writer.write_range(source, 0..source.size(), &mut self.progress).await?;
+            } else {
+                writer.write_copy(source, &mut self.progress).await?;
             }
             writer.finish().await
         })

@@ -158,9 +158,10 @@ impl Directory {
         let walked = self.client.walk(&self.start(), path, want, &what).await?;
         let attributes = walked.attributes.clone().ok_or_else(|| ClientError::not_found(&what))?;
         let metadata = Metadata::from_wire(walked.inode, attributes)?;
-        let reader = match metadata.is_file() {
-            true => FileReader::new(&self.client, walked.inode, walked.opened(), &what, Arc::default()).ok(),
-            false => None,
+        let reader = if metadata.is_file() {
+            FileReader::new(&self.client, walked.inode, walked.opened(), &what, Arc::default()).ok()
+        } else {
+            None
         };
         Ok((metadata, reader.inspect(FileReader::hold)))
     }

@@ -263,9 +263,10 @@ impl Resolver {
 
     /// A lender can go once its borrower is restriped, and its ticket can end.
     fn refused(&self, file: InodeId, error: ClientError) -> Setback {
-        match (error.is_not_found() || error.is_outside_grants()) && file != self.reading.file {
-            true => Setback::Stale(ClientError::of(ShardError::NoLender, &self.reading.what)),
-            false => Setback::Failed(error.on(&self.reading.what)),
+        if (error.is_not_found() || error.is_outside_grants()) && file != self.reading.file {
+            Setback::Stale(ClientError::of(ShardError::NoLender, &self.reading.what))
+        } else {
+            Setback::Failed(error.on(&self.reading.what))
         }
     }
 

@@ -246,9 +246,10 @@ impl FileWriter {
     }
 
     fn check(&self) -> Result<()> {
-        match self.failed {
-            true => Err(ClientError::Invalid(format!("{}: an earlier write failed", self.what))),
-            false => Ok(()),
+        if self.failed {
+            Err(ClientError::Invalid(format!("{}: an earlier write failed", self.what)))
+        } else {
+            Ok(())
         }
     }
 

@@ -211,9 +211,10 @@ impl Client {
                 let want = Want { follow: true, as_far: true, attributes: inherits, ..Want::default() };
                 let walked = self.walk(&Start::root(), path.clone(), want, &what).await?;
                 if walked.rest.is_empty() {
-                    return match walked.inode.is_directory() {
-                        true => Ok(walked.inode),
-                        false => Err(ClientError::of(ShardError::Exists, what)),
+                    return if walked.inode.is_directory() {
+                        Ok(walked.inode)
+                    } else {
+                        Err(ClientError::of(ShardError::Exists, what))
                     };
                 }
                 let missing = walked.rest.len();

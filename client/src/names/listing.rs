@@ -346,10 +346,12 @@ impl Listing {
             let mut moves = Moves::new(&self.client, self.options.at);
             let mut page = Vec::with_capacity(reply.entries.len());
             for entry in reply.entries {
-                let entry = match entry.locked_by == 0 || self.locked_are_there {
-                    true => Some(entry),
-                    false if self.only_settled => Some(pb::Entry { attributes: None, ..entry }),
-                    false => self.settled(entry, &mut moves).await?,
+                let entry = if entry.locked_by == 0 || self.locked_are_there {
+                    Some(entry)
+                } else if self.only_settled {
+                    Some(pb::Entry { attributes: None, ..entry })
+                } else {
+                    self.settled(entry, &mut moves).await?
                 };
                 // A listing of the past has a placeholder only to ask whether its name was exchanged.
                 page.extend(entry.filter(|entry| !entry.placeholder || self.options.at.is_unset()));

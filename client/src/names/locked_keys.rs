@@ -61,13 +61,12 @@ impl<'a> Internal<'a> {
                 };
                 return self.0.check_may_undelete(&death, new_directory, &op.new_name).await;
             }
-            match is_copy(&op.name) && directory == new_directory {
-                true => Ok(()),
-                false => {
-                    // A listing of now would wait for the holder of the directory, whose release may be queued behind this move.
-                    self.0.stat_inode(target).await?;
-                    self.0.check_not_pinned(directory, target, self.0.now(), "").await
-                }
+            if is_copy(&op.name) && directory == new_directory {
+                Ok(())
+            } else {
+                // A listing of now would wait for the holder of the directory, whose release may be queued behind this move.
+                self.0.stat_inode(target).await?;
+                self.0.check_not_pinned(directory, target, self.0.now(), "").await
             }
         })
     }

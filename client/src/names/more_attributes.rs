@@ -48,9 +48,10 @@ impl Client {
             return More::default();
         }
         let given = to_wire(given);
-        match !exists && self.shared.map().has_level_past {
-            true => More { with_name: Some(given), afterwards: None },
-            false => More { with_name: None, afterwards: Some(given) },
+        if !exists && self.shared.map().has_level_past {
+            More { with_name: Some(given), afterwards: None }
+        } else {
+            More { with_name: None, afterwards: Some(given) }
         }
     }
 

@@ -62,11 +62,10 @@ impl DirectoryView {
                 .walk_to_link(&self.directory.start(), &Path { names: names.clone() }, want, &what, None)
                 .await?;
             let Walked { inode, directory, named_at, .. } = walked;
-            let (depth, last) = match inode.is_directory() {
-                true => (consumed, inode),
-                false => {
-                    (consumed.checked_sub(1).ok_or_else(|| ClientError::other_reply("walk"))?, directory)
-                }
+            let (depth, last) = if inode.is_directory() {
+                (consumed, inode)
+            } else {
+                (consumed.checked_sub(1).ok_or_else(|| ClientError::other_reply("walk"))?, directory)
             };
             let text = if last == *start {
                 self.directory.text.to_string()

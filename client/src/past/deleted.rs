@@ -92,9 +92,10 @@ impl Client {
         let mut deaths = self.list_deaths(path, at).await?;
         let mut found: Option<Death> = None;
         while let Some(death) = deaths.next().await? {
-            let is_it = match at.is_unset() {
-                true => death.owned || found.as_ref().is_none_or(|found| !found.owned),
-                false => death.was_there(at),
+            let is_it = if at.is_unset() {
+                death.owned || found.as_ref().is_none_or(|found| !found.owned)
+            } else {
+                death.was_there(at)
             };
             found = if is_it { Some(death) } else { found };
         }

@@ -232,9 +232,10 @@ impl KeyPlace {
         let search = |above: Stay| async move {
             let parent = above.directory;
             let since = began.max(Time(above.time.since));
-            let entries = match above.time.lasts() {
-                true => dead_directories(&self.client, parent, name, since).await?,
-                false => directories_named(&self.client, parent, name, since).await?,
+            let entries = if above.time.lasts() {
+                dead_directories(&self.client, parent, name, since).await?
+            } else {
+                directories_named(&self.client, parent, name, since).await?
             };
             let former = |entry| Some(Former { parent, stay: above.below(&entry)?, entry });
             Result::Ok(entries.into_iter().filter_map(former).collect::<Vec<_>>())

@@ -102,9 +102,10 @@ impl Handover {
         if !self.is_move() {
             return check_may_replace(&pair.old.policies, &what);
         }
-        match self.client.cluster_map().await?.has_object_locks {
-            true => Err(refusal("a tree with the policy object-lock cannot be moved to another area", &what)),
-            false => Ok(()),
+        if self.client.cluster_map().await?.has_object_locks {
+            Err(refusal("a tree with the policy object-lock cannot be moved to another area", &what))
+        } else {
+            Ok(())
         }
     }
 

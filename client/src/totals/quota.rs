@@ -399,9 +399,10 @@ impl Client {
 
     /// What an inode and all below it add to a directory. One that is gone adds nothing, and the change says so itself.
     async fn amount_of(&self, inode: InodeId) -> Result<Amount> {
-        let found = match inode.is_directory() {
-            true => self.exact_usage(inode).await.map(|(_, below)| below.plus(Amount::entry(0))),
-            false => self.stat_inode(inode).await.map(|file| amount(inode, file.size)),
+        let found = if inode.is_directory() {
+            self.exact_usage(inode).await.map(|(_, below)| below.plus(Amount::entry(0)))
+        } else {
+            self.stat_inode(inode).await.map(|file| amount(inode, file.size))
         };
         Ok(if_found(found)?.unwrap_or_default())
     }

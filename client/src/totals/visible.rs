@@ -27,9 +27,10 @@ impl Census {
     #[doc(hidden)]
     pub fn visible_children(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<ChildUsage>>> {
         Box::pin(async move {
-            match self.client.reads_all_of(directory).await? {
-                true => self.children(directory).await,
-                false => self.on_ways(directory).await,
+            if self.client.reads_all_of(directory).await? {
+                self.children(directory).await
+            } else {
+                self.on_ways(directory).await
             }
         })
     }

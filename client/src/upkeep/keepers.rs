@@ -56,9 +56,10 @@ impl Keepers {
         &self,
         pb::ListPinsReply { pins, read_at, is_partial, purge_fence, objects_locked_until }: pb::ListPinsReply,
     ) -> Keepers {
-        let snapshots = match self.pins() == pins {
-            true => self.snapshots.clone(),
-            false => Arc::new(Snapshots { pins, ..Snapshots::default() }),
+        let snapshots = if self.pins() == pins {
+            self.snapshots.clone()
+        } else {
+            Arc::new(Snapshots { pins, ..Snapshots::default() })
         };
         Keepers {
             snapshots,

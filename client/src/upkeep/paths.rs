@@ -63,10 +63,12 @@ impl Upkeep {
                 lineage.add_named(&name, parent);
             }
             let path = lineage.path();
-            Ok(match lineage.reaches_root() {
-                true if path.is_empty() => b"/".to_vec(),
-                true => path,
-                false => [format!("inode {}", lineage.end()).into_bytes(), path].concat(),
+            Ok(if !lineage.reaches_root() {
+                [format!("inode {}", lineage.end()).into_bytes(), path].concat()
+            } else if path.is_empty() {
+                b"/".to_vec()
+            } else {
+                path
             })
         })
     }

@@ -136,10 +136,7 @@ impl ServedPlace {
 impl Place for ServedPlace {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<(), PlaceError> {
         let file = pb::BackupFile { name: name.to_owned(), crc: crc32fast::hash(&bytes), data: bytes };
-        match self.ask(Op::Put(file)).await?.has_other_bytes {
-            true => Err(PlaceError::Exists),
-            false => Ok(()),
-        }
+        if self.ask(Op::Put(file)).await?.has_other_bytes { Err(PlaceError::Exists) } else { Ok(()) }
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, PlaceError> {

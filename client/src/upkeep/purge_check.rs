@@ -87,9 +87,10 @@ impl PurgeCheck<'_> {
         let places = Places::default();
         for (directory, asked) in directories {
             // To a user, foreign directories have no entries.
-            let listed = match directory.is_directory() && self.role_in(directory).await? >= Role::Reader {
-                true => self.list(directory, &asked).await?,
-                false => Vec::new(),
+            let listed = if directory.is_directory() && self.role_in(directory).await? >= Role::Reader {
+                self.list(directory, &asked).await?
+            } else {
+                Vec::new()
             };
             let other_links = self.other_links(directory, &listed).await?;
             let mut inodes = BTreeMap::<u64, Vec<&pb::Entry>>::new();
@@ -315,9 +316,10 @@ impl PurgeCheck<'_> {
         let published = version.published_name().map(|index| &version.older[index]);
         let message = match reason {
             Reason::Snapshot(pin) if pin.is_locked() => {
-                let which = match self.visible.contains(pin) {
-                    true => format!("the snapshot {}", pin.name),
-                    false => "a snapshot".to_owned(),
+                let which = if self.visible.contains(pin) {
+                    format!("the snapshot {}", pin.name)
+                } else {
+                    "a snapshot".to_owned()
                 };
                 return format!("{which} keeps it, and is locked until {}", pin.lock_ends());
             }
@@ -363,9 +365,8 @@ fn is_same(entry: &pb::Entry, asked: &pb::DeadEntry) -> bool {
 /// Removes a snapshot.
 fn command(name: &str, directory: &str) -> String {
     let plain = |letter: char| letter.is_ascii_alphanumeric() || "._-+,:@%/".contains(letter);
-    let quoted = |word: &str| match word.chars().all(plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
+    let quoted = |word: &str| {
+        if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
     };
     format!("eggsctl snapshot rm {} {}", quoted(name), quoted(directory))
 }

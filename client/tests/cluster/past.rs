@@ -337,9 +337,10 @@ async fn the_dead_map_has_a_name_as_soon_as_its_move_is_answered() {
         let name = format!("{round:03}");
         let (old, new) = (format!("/d/{name}"), format!("/{name}"));
         let (is_directory, exchanges) = (round % 2 == 0, round % 3 == 0);
-        match is_directory {
-            true => drop(client.mkdir_all(&old).await.unwrap()),
-            false => put(client, &old, "old").await,
+        if is_directory {
+            client.mkdir_all(&old).await.unwrap();
+        } else {
+            put(client, &old, "old").await;
         }
         if exchanges {
             put(client, &new, "new").await;

@@ -271,10 +271,11 @@ impl Job {
             self.summary.lock().has_skipped_removal = self.options.delete && !error.is_final();
             return Err(error);
         }
-        match has_removals && !has_entries {
-            true => Err(Error::refused("", "the source is empty, so nothing is removed")
-                .with_hint(Hint::RemoveInstead)),
-            false => Ok(()),
+        if has_removals && !has_entries {
+            Err(Error::refused("", "the source is empty, so nothing is removed")
+                .with_hint(Hint::RemoveInstead))
+        } else {
+            Ok(())
         }
     }
 }

@@ -83,10 +83,7 @@ pub(crate) struct Destination {
 
 async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, recursive: bool) -> Result {
     let (view, client) = (&copier.view, copier.view.client());
-    let source = match source.means_directory() {
-        true => &behind_links(view, source).await?,
-        false => source,
-    };
+    let source = if source.means_directory() { &behind_links(view, source).await? } else { source };
     // Writing now does not change the past.
     let is_now = view.time().is_unset();
     let found = view.stat(source).await.about(source)?;
@@ -266,9 +263,10 @@ impl CopyTree {
             more,
             share: 1.0,
         };
-        match self.shares && into.would_share(file).await.about(from)? {
-            true => sending.borrow(file).await?,
-            false => sending.run().await?,
+        if self.shares && into.would_share(file).await.about(from)? {
+            sending.borrow(file).await?;
+        } else {
+            sending.run().await?;
         }
         self.transfer.copied(file.size());
         Ok(())

@@ -77,16 +77,15 @@ async fn get(
         let file = downloader.view.open(&path).await.about(&path)?;
         progress.expect_bytes(file.size());
         let _room = budget.room(file.size()).await;
-        match is_directory {
-            true => {
-                let (original, to) =
-                    ((LinkedFile::of(file.metadata()), file.size()), downloader.copy_name(local.clone()));
-                downloader
-                    .transfer
-                    .copy_or_link(original, to, Box::pin(downloader.fetch(&path, file, local)))
-                    .await
-            }
-            false => downloader.fetch_exactly(&path, file, local).await,
+        if is_directory {
+            let (original, to) =
+                ((LinkedFile::of(file.metadata()), file.size()), downloader.copy_name(local.clone()));
+            downloader
+                .transfer
+                .copy_or_link(original, to, Box::pin(downloader.fetch(&path, file, local)))
+                .await
+        } else {
+            downloader.fetch_exactly(&path, file, local).await
         }
     };
     run.each(plan.files, fetch).await?;

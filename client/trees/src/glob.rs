@@ -39,9 +39,10 @@ enum Names {
 async fn expand_in(view: &View, typed: &[ClusterPath], last: Names) -> Result<Vec<ClusterPath>> {
     let mut paths = Vec::with_capacity(typed.len());
     for path in typed {
-        let mut found = match is_pattern(path.as_bytes()) && !is_among(view, path, last).await? {
-            true => matching(view, path, last).await?,
-            false => Vec::new(),
+        let mut found = if is_pattern(path.as_bytes()) && !is_among(view, path, last).await? {
+            matching(view, path, last).await?
+        } else {
+            Vec::new()
         };
         if last != Names::Living {
             // A name that is there may have died before.

@@ -111,9 +111,10 @@ impl History {
     pub async fn next(&mut self) -> Result<Option<Revision>> {
         let Some(version) = self.next.take() else { return Ok(None) };
         self.next = self.versions.next().await.about(&self.path)?;
-        let earlier = match self.next.is_none() && version.came == Came::Created {
-            true => self.earlier(version.created_at).await,
-            false => Earlier::Known,
+        let earlier = if self.next.is_none() && version.came == Came::Created {
+            self.earlier(version.created_at).await
+        } else {
+            Earlier::Known
         };
         let is_newest = std::mem::take(&mut self.is_at_newest);
         let can_undelete = version.owned && self.is_free && (is_newest || !version.target.is_directory());

@@ -61,9 +61,10 @@ impl Trees {
                     }
                     let spans;
                     (pieces, spans) = stored.about(path)?;
-                    let disks = match spans.iter().any(|span| span.blocks.is_some()) {
-                        true => Disks::of(client.cluster_map().await.about(path)?),
-                        false => Disks::default(),
+                    let disks = if spans.iter().any(|span| span.blocks.is_some()) {
+                        Disks::of(client.cluster_map().await.about(path)?)
+                    } else {
+                        Disks::default()
                     };
                     Details::File(spans, disks)
                 }

@@ -88,9 +88,10 @@ async fn look(client: &Client, path: &ClusterPath) -> Result<(Option<InodeId>, T
     let Some(found) = find_behind_links(&client.at(Time::ZERO), path).await? else {
         return Ok((None, Time::ZERO));
     };
-    let changed_at = match found.is_directory() {
-        true => client.stored_changed_at(found.inode).await.about(path)?.unwrap_or(Time::MAX),
-        false => found.changed_at,
+    let changed_at = if found.is_directory() {
+        client.stored_changed_at(found.inode).await.about(path)?.unwrap_or(Time::MAX)
+    } else {
+        found.changed_at
     };
     Ok((Some(found.inode), changed_at))
 }

@@ -88,10 +88,12 @@ impl Trees {
         let above = client.directory(&from.parent()).await.about(from)?;
         let _within = Internal(client).move_within(original, &above, &into).await.about(from)?;
         let (copy, began) = trees.copy_beside(from, original, to).await?;
-        let removed = match is_wanted() {
-            true if replaces => unless_missing(client.rmdir(to).await).about(to),
-            true => Ok(None),
-            false => Err(Error::refused(from, "nobody waits for the move any more")),
+        let removed = if !is_wanted() {
+            Err(Error::refused(from, "nobody waits for the move any more"))
+        } else if replaces {
+            unless_missing(client.rmdir(to).await).about(to)
+        } else {
+            Ok(None)
         };
         if removed.is_err() {
             // The first failure says more.
@@ -223,9 +225,10 @@ impl Trees {
         if during.end.is_unset() && placeholders::find(self, path).await?.is_some() {
             return Err(Error::refused(path, otherwise));
         }
-        match self.diff(path, during.start, during.end).await? == Differences::default() {
-            true => Ok(()),
-            false => Err(Error::refused(path, otherwise)),
+        if self.diff(path, during.start, during.end).await? == Differences::default() {
+            Ok(())
+        } else {
+            Err(Error::refused(path, otherwise))
         }
     }
 

@@ -184,9 +184,10 @@ pub fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {
-            match letter.is_control() {
-                true => text.extend(letter.to_string().as_bytes().iter().map(hex)),
-                false => text.push(letter),
+            if letter.is_control() {
+                text.extend(letter.to_string().as_bytes().iter().map(hex));
+            } else {
+                text.push(letter);
             }
         }
         text.extend(chunk.invalid().iter().map(hex));

@@ -291,9 +291,10 @@ impl PurgeTree {
     ) -> Vec<eggs_client::Result<Option<pb::Spared>>> {
         let client = self.run.client();
         let Scope { links, top, .. } = scope;
-        match self.dry_run {
-            false => client.purge_within(directory, deaths, links, top, self.began, self.on_lock).await,
-            true => client.check_purge_within(deaths, links, top, self.began, self.on_lock).await,
+        if self.dry_run {
+            client.check_purge_within(deaths, links, top, self.began, self.on_lock).await
+        } else {
+            client.purge_within(directory, deaths, links, top, self.began, self.on_lock).await
         }
     }
 

@@ -199,9 +199,10 @@ impl PutPlan<'_> {
         let (above, file) = (to.parent(), LocalFile { name: Bytes::copy_from_slice(name), ..file });
         let parent = client.directory(&above).await.about(&to)?;
         let uploader = uploader.inheriting_from(&parent).await.about(&to)?;
-        match file.metadata.is_file() {
-            true => uploader.put_large(&parent, &above, file).await,
-            false => uploader.put_other(&parent, &above, file).await,
+        if file.metadata.is_file() {
+            uploader.put_large(&parent, &above, file).await
+        } else {
+            uploader.put_other(&parent, &above, file).await
         }
     }
 }

@@ -120,9 +120,10 @@ pub(crate) struct Remote<'a> {
 
 /// With a forgotten address, a directory would be made like its own past. And a copy of a cluster's data has its id, but other inodes.
 pub(crate) fn check_other_cluster(source: &Client, destination: &Client) -> Result {
-    match source.cluster_id() == destination.cluster_id() {
-        true => Err(Error::invalid("the login of the source is for the cluster of the destination")),
-        false => Ok(()),
+    if source.cluster_id() == destination.cluster_id() {
+        Err(Error::invalid("the login of the source is for the cluster of the destination"))
+    } else {
+        Ok(())
     }
 }
 

@@ -316,9 +316,10 @@ pub fn age(time: Time, now: Time) -> String {
 /// When the registry last heard of a host, disk or janitor. The time is unset if that was before its present leader was elected:
 /// leaders do not pass on what they have heard.
 pub fn last_seen(time: Time, now: Time) -> String {
-    match time.is_unset() {
-        true => "not seen since the registry elected its leader".to_owned(),
-        false => format!("last seen {}", age(time, now)),
+    if time.is_unset() {
+        "not seen since the registry elected its leader".to_owned()
+    } else {
+        format!("last seen {}", age(time, now))
     }
 }
 

@@ -241,13 +241,13 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
         tree.check_unwritten(&client.at(at).stat(path).await.about(path)?, &path.into()).await?;
     }
     // This must be known before the directory is back, because its own deletion is the end of the removal.
-    let contents = match at.is_unset() {
-        false => Some(UndeletedContents::AsOf(at)),
-        true if inode.is_directory() && options.recursive => {
-            let since = client.removal_began(&death).await.about(path)?;
-            Some(UndeletedContents::Removed { since, until: death.died_at })
-        }
-        true => None,
+    let contents = if !at.is_unset() {
+        Some(UndeletedContents::AsOf(at))
+    } else if inode.is_directory() && options.recursive {
+        let since = client.removal_began(&death).await.about(path)?;
+        Some(UndeletedContents::Removed { since, until: death.died_at })
+    } else {
+        None
     };
     Ok((tree.one(&death, &node).await?, contents))
 }

@@ -126,9 +126,10 @@ impl Job {
 
     /// Enters the directory, or leaves it and returns `None`.
     async fn step(mut self) -> (Job, Result<Option<Entered<Box<dyn Visit>>>>) {
-        let result = match self.is_entered {
-            false => self.visit.enter().await.map(Some),
-            true => self.visit.leave(self.broken).await.map(|()| None),
+        let result = if self.is_entered {
+            self.visit.leave(self.broken).await.map(|()| None)
+        } else {
+            self.visit.enter().await.map(Some)
         };
         (self, result)
     }

@@ -163,9 +163,10 @@ impl Watch {
         let now = present(&self.trees.client).await?;
         let to = self.cursor.next.unwrap_or(now.max(from));
         let began = Instant::now();
-        let differences = match self.exists([from, to]).await? {
-            true => self.trees.diff(&self.path, from, to).await?,
-            false => Differences::default(),
+        let differences = if self.exists([from, to]).await? {
+            self.trees.diff(&self.path, from, to).await?
+        } else {
+            Differences::default()
         };
         self.lookout.note_comparison(began.elapsed());
         if differences == Differences::default() {

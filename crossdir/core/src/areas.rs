@@ -42,9 +42,10 @@ pub fn target(op: &Op) -> Option<InodeId> {
 /// As [`agreed`].
 pub fn check_role(op: &Op, caller: &Caller, areas: &[u64]) -> Result<(), pb::Error> {
     let role = op.needs().role;
-    match caller.role_in(areas) >= role {
-        true => Ok(()),
-        false => Err(Caller::refusal_in_area(&caller.name(), CrossdirError::Unauthorized.bare(), role)),
+    if caller.role_in(areas) >= role {
+        Ok(())
+    } else {
+        Err(Caller::refusal_in_area(&caller.name(), CrossdirError::Unauthorized.bare(), role))
     }
 }
 

@@ -55,9 +55,10 @@ impl Grown {
         if !is_local(advertised) || self.others.iter().all(|other| is_local(other)) {
             return Ok(());
         }
-        let example = match is_local(&self.advertise) {
-            true => "--listen 0.0.0.0:5000 --advertise HOST".to_owned(),
-            false => format!("--listen {} --advertise {}", self.listen, self.advertise),
+        let example = if is_local(&self.advertise) {
+            "--listen 0.0.0.0:5000 --advertise HOST".to_owned()
+        } else {
+            format!("--listen {} --advertise {}", self.listen, self.advertise)
         };
         let why = format!(
             "other hosts have joined this cluster, and cannot reach {advertised}: start with {example}"

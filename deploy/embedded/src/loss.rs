@@ -144,16 +144,16 @@ fn elsewhere(data: &Path, sites: &[Site]) -> Option<StartError> {
 
 /// `sites` is not empty, and has only disks.
 fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
-    let of_others = match grown::is_grown(data) {
-        true => " If the other hosts have it, run `eggsctl host replace host-1` here (docs/operate/grow.md).",
-        false => "",
+    let of_others = if grown::is_grown(data) {
+        " If the other hosts have it, run `eggsctl host replace host-1` here (docs/operate/grow.md)."
+    } else {
+        ""
     };
     let has_backup = sites.iter().filter_map(Site::disk).any(|disk| disk.has_backup);
-    let how = match has_backup {
-        true => "Else restore it from the backup on the disks",
-        false => {
-            "These disks have no backup of it, so add the cluster's other disks, or name its bucket instead, and restore it"
-        }
+    let how = if has_backup {
+        "Else restore it from the backup on the disks"
+    } else {
+        "These disks have no backup of it, so add the cluster's other disks, or name its bucket instead, and restore it"
     };
     let paths = sites.iter().map(|site| word(&site.path)).collect::<Vec<_>>().join(" ");
     let aside = |store: &PathBuf| format!("mv {} {} && ", word(store), word(&store.with_extension("old")));

@@ -33,14 +33,13 @@ impl FromStr for Disk {
             text.contains("://") || text.rsplit('/').next().is_some_and(|name| name.contains(':'));
         let spec: DiskSpec = if has_class { text.parse() } else { format!("{text}:FLASH").parse() }?;
         let path = spec.path.to_string_lossy().into_owned();
-        match (spec.path.is_absolute() || spec.storage_class == CLASS_CLOUD)
-            && !path.contains(char::is_control)
+        if (spec.path.is_absolute() || spec.storage_class == CLASS_CLOUD) && !path.contains(char::is_control)
         {
-            true => Ok(Disk { path, class: spec.storage_class }),
-            false if path.starts_with("eggs-invite") => {
-                Err("the line of the invitation goes before --disk".to_owned())
-            }
-            false => Err("an absolute path is expected, as in /disks/0 or /disks/0:HDD".to_owned()),
+            Ok(Disk { path, class: spec.storage_class })
+        } else if path.starts_with("eggs-invite") {
+            Err("the line of the invitation goes before --disk".to_owned())
+        } else {
+            Err("an absolute path is expected, as in /disks/0 or /disks/0:HDD".to_owned())
         }
     }
 }

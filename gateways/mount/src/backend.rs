@@ -164,10 +164,11 @@ impl Cluster {
     /// Returns the instant at which the directory changed, if that is known.
     pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
         let directory = self.directory(place.directory)?;
-        Ok(match is_directory {
+        Ok(if is_directory {
             // The coordinator may have changed the directory again since.
-            true => directory.rmdir(&place.name).await.map(|_| None)?,
-            false => Some(directory.remove_file(&place.name).await?),
+            directory.rmdir(&place.name).await.map(|_| None)?
+        } else {
+            Some(directory.remove_file(&place.name).await?)
         })
     }
 }
@@ -422,9 +423,10 @@ impl Mount {
             Call::Snapshots => Answer::Snapshots(past::list(cluster, |_| true).await?),
             Call::Mounted => Answer::Found(self.mounted().await?),
             Call::CheckPath { names, directory } => {
-                match cluster.is_gone(names.as_deref(), *directory).await? {
-                    true => Answer::Gone(cluster.client.now()),
-                    false => done(),
+                if cluster.is_gone(names.as_deref(), *directory).await? {
+                    Answer::Gone(cluster.client.now())
+                } else {
+                    done()
                 }
             }
             Call::Stat { view, inode } => Answer::Found(self.stat(request, *view, *inode).await?),

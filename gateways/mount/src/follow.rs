@@ -208,9 +208,10 @@ impl Mount {
         self.files.replace(&open.readers, to);
         self.notices.drop_pages(node, Some(same)).await;
         let has_moved = self.names().move_on(node, open, info);
-        match has_moved {
-            true => self.show_size(node).await,
-            false => self.notices.drop_pages(node, Some(same)).await,
+        if has_moved {
+            self.show_size(node).await;
+        } else {
+            self.notices.drop_pages(node, Some(same)).await;
         }
         has_moved
     }

@@ -613,9 +613,10 @@ impl Filesystem for Kernel {
         }
         let request = Request::Xattr { node: node(ino), name: bytes(name), room: size };
         let responder = Slot::Xattr(reply).of("getxattr", header);
-        match name.as_bytes().starts_with(b"user.") {
-            true => self.ask_to_read(header, ino, request, responder),
-            false => self.ask(request, responder),
+        if name.as_bytes().starts_with(b"user.") {
+            self.ask_to_read(header, ino, request, responder);
+        } else {
+            self.ask(request, responder);
         }
     }
 
@@ -625,9 +626,10 @@ impl Filesystem for Kernel {
 
     fn removexattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = bytes(name);
-        let request = match is_acl(&name) {
-            true => Request::SetAcl { node: node(ino), name, value: None, groups: Groups::Unknown },
-            false => Request::RemoveXattr { node: node(ino), name },
+        let request = if is_acl(&name) {
+            Request::SetAcl { node: node(ino), name, value: None, groups: Groups::Unknown }
+        } else {
+            Request::RemoveXattr { node: node(ino), name }
         };
         self.ask(request, Slot::Done(reply).of("removexattr", header));
     }

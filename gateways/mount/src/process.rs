@@ -278,9 +278,10 @@ async fn find(
         owner,
         believed: options.believed,
     };
-    let stage = match options.read_only || view != View::Now {
-        true => None,
-        false => Some(stage_directory(pending.mountpoint(), options).await.map_err(ServeError::Stage)?),
+    let stage = if options.read_only || view != View::Now {
+        None
+    } else {
+        Some(stage_directory(pending.mountpoint(), options).await.map_err(ServeError::Stage)?)
     };
     if stage.is_some() && !more.no_holds {
         client

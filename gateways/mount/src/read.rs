@@ -105,10 +105,12 @@ impl OpenFile {
     /// The first data from `offset` on, or the first hole. There is one at the end of every file, and nothing behind it.
     pub async fn seek(&self, offset: u64, to_data: bool) -> Result<Option<u64>> {
         let size = self.reader.size();
-        Ok(match to_data {
-            _ if offset >= size => None,
-            true => Some(self.reader.next_data(offset).await?).filter(|&data| data < size),
-            false => Some(self.reader.next_hole(offset).await?),
+        Ok(if offset >= size {
+            None
+        } else if to_data {
+            Some(self.reader.next_data(offset).await?).filter(|&data| data < size)
+        } else {
+            Some(self.reader.next_hole(offset).await?)
         })
     }
 

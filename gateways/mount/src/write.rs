@@ -139,10 +139,7 @@ impl Mount {
         if how.empty && !is_new {
             file.resize(handle, 0).await?;
         }
-        match how.removes_setid {
-            true => self.remove_setid(asked.node, &file).await,
-            false => Ok(()),
-        }
+        if how.removes_setid { self.remove_setid(asked.node, &file).await } else { Ok(()) }
     }
 
     /// The file is changed by a program that may not let others run it with the rights of its owner.
@@ -214,9 +211,10 @@ impl Mount {
         let node = self.names().written_at(place);
         self.settle_links(node).await;
         let pause = paused(self.written_at(place).as_ref()).await?;
-        let removed = match !is_directory && self.locks().covers(place).await? {
-            true => self.remove_covered(place).await,
-            false => self.cluster.remove(place, is_directory).await,
+        let removed = if !is_directory && self.locks().covers(place).await? {
+            self.remove_covered(place).await
+        } else {
+            self.cluster.remove(place, is_directory).await
         };
         // It may have taken effect in spite of an error.
         self.doubt_locks_at(place);

@@ -70,9 +70,10 @@ impl Address {
         let is_encrypted = self.has_tls || text(headers, "x-forwarded-proto") == Some("https");
         let scheme = if is_encrypted { "https" } else { "http" };
         let origin = text(headers, "host").map(|host| format!("{scheme}://{host}")).unwrap_or_default();
-        match self.is_in_host {
-            true => format!("{origin}/{}", utf8_percent_encode(key, ESCAPED)),
-            false => origin + &self.path_of(key),
+        if self.is_in_host {
+            format!("{origin}/{}", utf8_percent_encode(key, ESCAPED))
+        } else {
+            origin + &self.path_of(key)
         }
     }
 }

@@ -38,9 +38,10 @@ pub fn unless_race(changed: eggs_client::Result<()>) -> Result<bool, S3Error> {
 pub fn failed(error: ClientError) -> S3Error {
     let ClientError::Refused { kind, reason, .. } = &error else {
         tracing::warn!(%error, "a request has failed");
-        return match error.is_unreachable() {
-            true => with_code("ServiceUnavailable", "the cluster does not answer".to_owned()),
-            false => with_code("InternalError", "the gateway's log has the reason".to_owned()),
+        return if error.is_unreachable() {
+            with_code("ServiceUnavailable", "the cluster does not answer".to_owned())
+        } else {
+            with_code("InternalError", "the gateway's log has the reason".to_owned())
         };
     };
     if error.is_full() {

@@ -168,9 +168,10 @@ struct File {
 impl File {
     fn poll_bytes(&mut self, cx: &mut Context<'_>) -> Poll<S3Result<Option<Bytes>>> {
         loop {
-            let next = match std::mem::replace(&mut self.has_begun, true) {
-                true => ready!(self.body.poll_next_unpin(cx)).transpose().map_err(damaged)?,
-                false => Some(Bytes::new()),
+            let next = if std::mem::replace(&mut self.has_begun, true) {
+                ready!(self.body.poll_next_unpin(cx)).transpose().map_err(damaged)?
+            } else {
+                Some(Bytes::new())
             };
             let Some(next) = next else { return Poll::Ready(self.end().map(|()| None)) };
             let bytes = self.reader.take(&next).s3()?;
@@ -251,9 +252,10 @@ impl Receipt {
     }
 
     fn xml(&self, etag: &str) -> String {
-        let key = match key::fits_xml(&self.key) {
-            true => self.key.clone(),
-            false => utf8_percent_encode(&self.key, ESCAPED).to_string(),
+        let key = if key::fits_xml(&self.key) {
+            self.key.clone()
+        } else {
+            utf8_percent_encode(&self.key, ESCAPED).to_string()
         };
         let element = |(name, value): (&str, &str)| {
             let value = value.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");

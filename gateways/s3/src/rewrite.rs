@@ -100,9 +100,10 @@ pub fn has_xml(request: &Parts, query: &Query) -> bool {
 
 /// Reads a body of XML. Returns it in plain form, and the memory for parsing it.
 pub async fn xml(headers: &HeaderMap, mut body: Body, budget: &Budget) -> S3Result<(Body, Reserved)> {
-    let length_max = match headers.contains_key(header::TRANSFER_ENCODING) {
-        true => XML_BYTES_MAX,
-        false => text(headers, "content-length").and_then(|length| length.parse().ok()).unwrap_or(0),
+    let length_max = if headers.contains_key(header::TRANSFER_ENCODING) {
+        XML_BYTES_MAX
+    } else {
+        text(headers, "content-length").and_then(|length| length.parse().ok()).unwrap_or(0)
     };
     let length_max = length_max.min(XML_BYTES_MAX);
     let reserved = budget.reserve(length_max * XML_GROWTH).await.s3()?;

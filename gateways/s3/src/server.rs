@@ -129,9 +129,10 @@ impl Gateway {
 
     /// The URL for S3 clients. If the gateway listens on all addresses, it has `host`, under which others reach this machine.
     pub fn endpoint(&self, host: &str) -> String {
-        match self.address.ip().is_unspecified() {
-            true => format!("{}://{host}:{}", self.scheme(), self.address.port()),
-            false => format!("{}://{}", self.scheme(), self.address),
+        if self.address.ip().is_unspecified() {
+            format!("{}://{host}:{}", self.scheme(), self.address.port())
+        } else {
+            format!("{}://{}", self.scheme(), self.address)
         }
     }
 

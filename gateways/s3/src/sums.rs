@@ -94,9 +94,10 @@ impl Claims {
             }
             trailing => self.value.as_deref().or(trailing),
         };
-        match claimed.is_none_or(|claimed| claimed == found) {
-            true => Ok(()),
-            false => Err(s3_error!(BadDigest, "the body does not have its {}", algorithm.header())),
+        if claimed.is_none_or(|claimed| claimed == found) {
+            Ok(())
+        } else {
+            Err(s3_error!(BadDigest, "the body does not have its {}", algorithm.header()))
         }
     }
 }

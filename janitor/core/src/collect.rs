@@ -321,9 +321,10 @@ impl Visit {
     /// How soon versions are counted again, if a policy limits them. Each fsync of a database leaves one, so that is every hour. It
     /// grows to a day in a directory where nothing dies any more.
     fn versions_interval(&self) -> u64 {
-        match self.rule.counts_versions(self.now) {
-            true => (self.now.0.saturating_sub(self.last_death.0) / PARTS).clamp(HOUR, DAY),
-            false => u64::MAX,
+        if self.rule.counts_versions(self.now) {
+            (self.now.0.saturating_sub(self.last_death.0) / PARTS).clamp(HOUR, DAY)
+        } else {
+            u64::MAX
         }
     }
 

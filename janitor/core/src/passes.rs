@@ -97,9 +97,10 @@ impl Passes {
             None => may_be_movable(shape, disks) || is_movable(shape, disks),
             Some(past) => {
                 let waited = now.saturating_sub(past.ended);
-                match is_movable(shape, disks) {
-                    true => waited >= past.pause || spans > past.spans && waited >= AGAIN,
-                    false => waited >= past.pause && !past.is_whole && may_be_movable(shape, disks),
+                if is_movable(shape, disks) {
+                    waited >= past.pause || spans > past.spans && waited >= AGAIN
+                } else {
+                    waited >= past.pause && !past.is_whole && may_be_movable(shape, disks)
                 }
             }
         };

@@ -386,11 +386,12 @@ fn goes((entry, verdict): (pb::Entry, Verdict)) -> Option<pb::Entry> {
 
 /// What the directory's shard has done with an entry. It does not say why it has left one.
 fn local_fate(entry: &pb::Entry, index: u32, reply: &pb::CollectReply) -> Fate {
-    match reply.left.binary_search(&index).is_ok() {
-        false if reply.absent.binary_search(&index).is_ok() => Fate::Absent,
-        false => Fate::Gone(size(entry)),
-        true if entry.owned && InodeId(entry.target).is_directory() => Fate::Filled,
-        true => Fate::Postponed,
+    if reply.left.binary_search(&index).is_ok() {
+        if entry.owned && InodeId(entry.target).is_directory() { Fate::Filled } else { Fate::Postponed }
+    } else if reply.absent.binary_search(&index).is_ok() {
+        Fate::Absent
+    } else {
+        Fate::Gone(size(entry))
     }
 }
 

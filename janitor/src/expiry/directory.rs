@@ -114,10 +114,7 @@ impl Round<'_> {
         let now = context.now();
         let mut closed = Vec::new();
         for ((entry, expected), is_used) in due.into_iter().zip(used) {
-            match is_used {
-                true => agenda.note(now, &entry.name),
-                false => closed.push((entry, expected)),
-            }
+            if is_used { agenda.note(now, &entry.name) } else { closed.push((entry, expected)) }
         }
         Ok(closed)
     }

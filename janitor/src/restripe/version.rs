@@ -66,9 +66,10 @@ pub(super) async fn rewrite(
     let restripe = Restripe { size, has, to: directory.policies() };
     let listed = entry.map(|entry| (directory.inode(), entry));
     let spared_for = || async {
-        match restripe.may_weaken() {
-            true => claims.on(context, file, listed).await.map(|claims| restripe.spared_for(&claims)),
-            false => Ok(None),
+        if restripe.may_weaken() {
+            claims.on(context, file, listed).await.map(|claims| restripe.spared_for(&claims))
+        } else {
+            Ok(None)
         }
     };
     if let Some(need) = spared_for().await? {

@@ -37,9 +37,10 @@ impl Hardware {
     pub fn stronger(&self, shape: &pb::Shape, size: u32, parity_min: u32) -> Option<Fitted> {
         let fitted = self.at_least_as_strong(shape, size, parity_min)?;
         // Without a stored target, a drive that is away may be one that was replaced, so it is no reason to store everything again.
-        let wanted = match self.targets.is_empty() {
-            true => self.losses.unwrap_or(default_losses(self.drives_alive(shape.pool()))),
-            false => self.wanted_losses(shape.pool()),
+        let wanted = if self.targets.is_empty() {
+            self.losses.unwrap_or(default_losses(self.drives_alive(shape.pool())))
+        } else {
+            self.wanted_losses(shape.pool())
         };
         let parity = wanted.min(fitted.protection.parity);
         let worthwhile = Protection { parity, ..fitted.protection };

@@ -10,9 +10,10 @@ use crate::schema;
 
 /// The list of an inode. `None`: this shard has no row of it.
 pub(crate) fn of(view: &dyn Table, inode: InodeId) -> Result<Option<Vec<u64>>, TableError> {
-    Ok(match inode.is_directory() {
-        true => schema::get(view, &schema::directory_key(inode))?.map(|row: pb::DirectoryRow| row.areas),
-        false => schema::get(view, &schema::file_key(inode))?.map(|row: pb::FileRow| row.areas),
+    Ok(if inode.is_directory() {
+        schema::get(view, &schema::directory_key(inode))?.map(|row: pb::DirectoryRow| row.areas)
+    } else {
+        schema::get(view, &schema::file_key(inode))?.map(|row: pb::FileRow| row.areas)
     })
 }
 

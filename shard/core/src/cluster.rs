@@ -69,11 +69,10 @@ impl Cluster {
     /// `Unauthorized`.
     pub fn check_writable(&self, write: &pb::Write) -> Result<(), pb::Error> {
         let mut roles = write.ops.iter().filter_map(|op| op.op.as_ref()).map(|op| op.needs().role);
-        match self.is_read_only && roles.any(|role| !matches!(role, Role::Reader | Role::Daemon)) {
-            true => {
-                Err(pb::Error { message: backups::READ_ONLY.to_owned(), ..ShardError::Unauthorized.bare() })
-            }
-            false => Ok(()),
+        if self.is_read_only && roles.any(|role| !matches!(role, Role::Reader | Role::Daemon)) {
+            Err(pb::Error { message: backups::READ_ONLY.to_owned(), ..ShardError::Unauthorized.bare() })
+        } else {
+            Ok(())
         }
     }
 

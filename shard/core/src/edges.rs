@@ -195,9 +195,10 @@ impl Context<'_, '_> {
         let is_kept = owned && !old.placeholder;
         self.note_change(directory, is_kept)?;
         self.index_death(Death { directory, name, died_at }, old)?;
-        let size = match is_kept {
-            true => self.count_death(Owner::living(directory, name, old))?,
-            false => self.uncount_entry(Owner::living(directory, name, old)).map(|()| None)?,
+        let size = if is_kept {
+            self.count_death(Owner::living(directory, name, old))?
+        } else {
+            self.uncount_entry(Owner::living(directory, name, old)).map(|()| None)?
         };
         if old.placeholder {
             // No dead edge will own its file, so that goes now, unless it lives on under another name.
@@ -207,9 +208,10 @@ impl Context<'_, '_> {
             self.mark_link(InodeId(old.target), false, died_at)?;
         }
         // The target stays in these areas, so the marking of another one does not hide the entry from their users (AR-6).
-        let target_areas = match !owned && InodeId(old.target).shard() != self.shard && self.checks_areas() {
-            true => crate::areas::of(&*self.tx, directory)?.unwrap_or_default(),
-            false => Vec::new(),
+        let target_areas = if !owned && InodeId(old.target).shard() != self.shard && self.checks_areas() {
+            crate::areas::of(&*self.tx, directory)?.unwrap_or_default()
+        } else {
+            Vec::new()
         };
         let mut row = pb::DeadEdgeRow {
             target: old.target,

@@ -21,9 +21,10 @@ impl Context<'_, '_> {
 
     /// The state of a new living edge.
     pub fn key_state_at_birth(&self, directory: InodeId, row: &pb::EdgeRow) -> Option<pb::KeyState> {
-        let has_arrived = match directory.is_anchor() {
-            true => self.meta().level >= LEVEL_DRIVES,
-            false => row.came_from.is_some() && self.has_key_state(directory, row.target),
+        let has_arrived = if directory.is_anchor() {
+            self.meta().level >= LEVEL_DRIVES
+        } else {
+            row.came_from.is_some() && self.has_key_state(directory, row.target)
         };
         let state = row.key_state.unwrap_or_default();
         let arrived_at = if has_arrived { row.created_at } else { 0 };
@@ -35,9 +36,10 @@ impl Context<'_, '_> {
         if row.owned {
             return;
         }
-        match self.has_key_state(directory, row.target) {
-            true => row.key_state.get_or_insert_default().has_left = true,
-            false => row.version = None,
+        if self.has_key_state(directory, row.target) {
+            row.key_state.get_or_insert_default().has_left = true;
+        } else {
+            row.version = None;
         }
     }
 

@@ -75,9 +75,8 @@ pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::List) -> Result<pb
             page.reply.changed = name_index::read::changed(view, directory, index, wanted, limit)?;
         }
     } else if op.dead {
-        page.of_wanted_names(|page| match op.newest_first {
-            true => page.dead_newest_first(directory),
-            false => page.dead(directory),
+        page.of_wanted_names(|page| {
+            if op.newest_first { page.dead_newest_first(directory) } else { page.dead(directory) }
         })?;
         page.reply.is_indexed = index.is_some();
         page.reply.may_lack_moves = may_have_locked_names(view)?;
@@ -321,13 +320,13 @@ impl<'a> Page<'a> {
     /// Reads run on the thread that serves all groups, so a page looks at a bounded number of rows. Askers that cannot go on
     /// between entries get one first, however long that takes.
     fn has_looked_enough(&self, rows: usize) -> bool {
-        match self.op.goes_on {
+        if !self.op.goes_on {
+            rows >= SCAN_ROWS_MAX && !self.reply.entries.is_empty()
+        } else if self.op.dead && self.op.until != 0 {
             // The collector asks for short pages so that clients do not wait, and may skip most entries.
-            true if self.op.dead && self.op.until != 0 => {
-                rows >= (self.limit * ROWS_PER_ENTRY).min(LOOKED_AT_MAX)
-            }
-            true => rows >= LOOKED_AT_MAX,
-            false => rows >= SCAN_ROWS_MAX && !self.reply.entries.is_empty(),
+            rows >= (self.limit * ROWS_PER_ENTRY).min(LOOKED_AT_MAX)
+        } else {
+            rows >= LOOKED_AT_MAX
         }
     }
 

@@ -174,12 +174,16 @@ impl Context<'_, '_> {
 /// What is wrong with a piece whose source has `source_size` bytes.
 pub(crate) fn validate(piece: &pb::Piece, source_size: u64) -> Result<(), &'static str> {
     let is_within = piece.source_offset.checked_add(piece.size).is_some_and(|end| end <= source_size);
-    match piece.zeros {
-        _ if piece.size == 0 => Err("is empty"),
-        true if piece.lender != 0 => Err("is of zeros and has a lender"),
-        true if piece.crc != span::crc_of_zeros(piece.size) => Err("does not have the CRC of its zeros"),
-        false if !is_within => Err("ends after its source"),
-        _ => Ok(()),
+    if piece.size == 0 {
+        Err("is empty")
+    } else if piece.zeros && piece.lender != 0 {
+        Err("is of zeros and has a lender")
+    } else if piece.zeros && piece.crc != span::crc_of_zeros(piece.size) {
+        Err("does not have the CRC of its zeros")
+    } else if !piece.zeros && !is_within {
+        Err("ends after its source")
+    } else {
+        Ok(())
     }
 }
 

@@ -52,9 +52,10 @@ pub(crate) fn list_policies(view: &dyn Table, op: &pb::ListPolicies) -> Result<p
             _ => return Err(TableError("a key of the directories is invalid".to_owned())),
         };
         let place = of(directory, row);
-        let is_meant = match op.with_dead {
-            true => view.has_rows(schema::DEAD, directory.0)?,
-            false => place.retention.is_some() || place.keeps_all || place.has_tiers || place.lacks_parity,
+        let is_meant = if op.with_dead {
+            view.has_rows(schema::DEAD, directory.0)?
+        } else {
+            place.retention.is_some() || place.keeps_all || place.has_tiers || place.lacks_parity
         };
         if is_meant {
             reply.directories.push(place);

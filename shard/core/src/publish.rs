@@ -80,9 +80,10 @@ impl Context<'_, '_> {
         let Some(before) = before.filter(|_| self.has_past() && file.is_file()) else {
             return Ok(Line { identity: file.0, born_at: 0, anchor: 0 });
         };
-        let row: Option<pb::FileRow> = match before.shard() == self.shard {
-            true => schema::get(&*self.tx, &schema::file_key(before))?,
-            false => None,
+        let row: Option<pb::FileRow> = if before.shard() == self.shard {
+            schema::get(&*self.tx, &schema::file_key(before))?
+        } else {
+            None
         };
         let row = row.unwrap_or_default();
         let identity = if row.identity == 0 { before.0 } else { row.identity };

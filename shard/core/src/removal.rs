@@ -157,10 +157,7 @@ impl Context<'_, '_> {
         }
         if instants != before.instants {
             let key = schema::kept_key(death.directory);
-            match instants.is_empty() {
-                true => self.tx.delete(key)?,
-                false => self.put(key, &pb::KeptRow { instants })?,
-            }
+            if instants.is_empty() { self.tx.delete(key)? } else { self.put(key, &pb::KeptRow { instants })? }
         }
         let whole_since = if ends_past { row.whole_since.max(died_at) } else { row.whole_since };
         let removed_until = row.removed_until.max(died_at);

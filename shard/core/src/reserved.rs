@@ -120,8 +120,9 @@ pub(crate) fn filled(
 pub(crate) fn check_disks(cluster: &Cluster, pool: Pool, blocks: &[pb::Block]) -> Result<(), pb::Error> {
     let is_writable =
         |block: &pb::Block| cluster.writable_in(pool).any(|disk| disk.id.0 == block.block_service);
-    match blocks.iter().all(is_writable) {
-        true => Ok(()),
-        false => Err(ShardError::Expired.with("a disk of the reserved places takes no blocks any more")),
+    if blocks.iter().all(is_writable) {
+        Ok(())
+    } else {
+        Err(ShardError::Expired.with("a disk of the reserved places takes no blocks any more"))
     }
 }

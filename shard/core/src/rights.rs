@@ -66,9 +66,10 @@ impl Rights<'_> {
         let is_kept = |row: &pb::LeaseRow| {
             row.user_id != 0 && row.user_id == self.reach.id && row.areas.iter().all(is_granted)
         };
-        match row.is_some_and(|row| row.user == self.reach.number || is_kept(&row)) {
-            true => Ok(()),
-            false => Err(ShardError::LeaseEnded.into()),
+        if row.is_some_and(|row| row.user == self.reach.number || is_kept(&row)) {
+            Ok(())
+        } else {
+            Err(ShardError::LeaseEnded.into())
         }
     }
 }
@@ -150,9 +151,10 @@ impl Context<'_, '_> {
                 rights.check_lease(view, op.lease)?;
                 let takes =
                     matches!(op.action(), pb::LockAction::Try | pb::LockAction::Wait | pb::LockAction::Keep);
-                match takes && !rights.has_identity(view, op.lock.unwrap_or_default().identity)? {
-                    true => Err(rights.refusal().into()),
-                    false => Ok(()),
+                if takes && !rights.has_identity(view, op.lock.unwrap_or_default().identity)? {
+                    Err(rights.refusal().into())
+                } else {
+                    Ok(())
                 }
             }
             // These need the cookie of a file or the token of a lease, or name nothing.

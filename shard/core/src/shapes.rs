@@ -88,9 +88,10 @@ impl Context<'_, '_> {
 
     fn count(&mut self, file: InodeId, tally: Tally) -> Result<(), TableError> {
         for (subject, spans) in tally.into_changes() {
-            let files = match subject.is_listed() {
-                true => self.add_to(schema::listed_key(&subject, file), spans, 0)?,
-                false => 0,
+            let files = if subject.is_listed() {
+                self.add_to(schema::listed_key(&subject, file), spans, 0)?
+            } else {
+                0
             };
             self.add_to(schema::count_key(&subject), spans, files)?;
         }

@@ -16,9 +16,10 @@ pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) -> Result<(), pb::Err
     for result in &mut reply.results {
         match &mut result.result {
             Some(pb::write_result::Result::Eden(eden)) => {
-                match eden.blocks.iter().any(|block| block.is_reserved) {
-                    true => sign_reserved(&mut eden.blocks, cluster),
-                    false => sign_blocks(&mut eden.blocks, cluster),
+                if eden.blocks.iter().any(|block| block.is_reserved) {
+                    sign_reserved(&mut eden.blocks, cluster);
+                } else {
+                    sign_blocks(&mut eden.blocks, cluster);
                 }
                 if eden.blocks.iter().any(|block| block.certificate.is_empty() && block.instead.is_none()) {
                     return Err(ShardError::Busy.with("the keys of the block services are not known yet"));

@@ -42,8 +42,9 @@ pub(crate) fn placing(
 /// Of directories that do not spread.
 pub(crate) fn stays(shard: ShardId, weight: u64, cluster: &Cluster) -> pb::Placing {
     // A shard whose disk is almost full adds what the coordinator asks for, but nothing for clients.
-    match has_enough(weight, cluster.mean_weight) || cluster.full.of(shard).is_some() {
-        true => pb::Placing::Leaves,
-        false => pb::Placing::Stays,
+    if has_enough(weight, cluster.mean_weight) || cluster.full.of(shard).is_some() {
+        pb::Placing::Leaves
+    } else {
+        pb::Placing::Stays
     }
 }

@@ -148,9 +148,10 @@ impl Account {
         let quota = wanted.quota.unwrap_or_default();
         let count = self.count.unwrap_or(Count { began: now, quota, used: Amount::ZERO });
         let limit = quota.limit().with(count.quota.limit(), u64::min);
-        let spare = match wanted.wants_spare && !self.is_awaited(now) {
-            true => limit.minus(self.estimate()).minus(amount).part(SPARE_PARTS).with(SPARE_MAX, u64::min),
-            false => Amount::ZERO,
+        let spare = if wanted.wants_spare && !self.is_awaited(now) {
+            limit.minus(self.estimate()).minus(amount).part(SPARE_PARTS).with(SPARE_MAX, u64::min)
+        } else {
+            Amount::ZERO
         };
         self.book(ends_at, amount.plus(spare));
         // A count ahead of time spares writers the wait for one.

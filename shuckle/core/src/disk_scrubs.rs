@@ -17,10 +17,13 @@ pub(crate) fn start(row: &mut pb::BlockServiceRow, reason: pb::ScrubReason, time
     if is_bucket(row.storage_class, &row.path) {
         return;
     }
-    let unfinished = row.scrub.map_or(reason, |scrub| match scrub.is_checked() {
-        // Only the erasure of unneeded blocks is left to do.
-        true => pb::ScrubReason::Returned,
-        false => scrub.reason(),
+    let unfinished = row.scrub.map_or(reason, |scrub| {
+        if scrub.is_checked() {
+            // Only the erasure of unneeded blocks is left to do.
+            pb::ScrubReason::Returned
+        } else {
+            scrub.reason()
+        }
     });
     let started_at = time.0.max(row.scrub.map_or(0, |scrub| scrub.started_at.saturating_add(1)));
     row.scrub =

@@ -172,9 +172,10 @@ impl Health {
         let middle =
             median(walls.iter().copied()).ok_or_else(|| RegistryError::Busy.with("no host has reported"))?;
         let agree = walls.iter().filter(|wall| Duration::from_nanos(wall.0.abs_diff(middle.0)) <= STEP_MAX);
-        match 2 * agree.count() > walls.len() {
-            true => Ok(middle),
-            false => Err(conflict("the hosts' clocks do not agree: synchronize them first".to_owned())),
+        if 2 * agree.count() > walls.len() {
+            Ok(middle)
+        } else {
+            Err(conflict("the hosts' clocks do not agree: synchronize them first".to_owned()))
         }
     }
 

@@ -565,9 +565,8 @@ impl ServiceHealth {
             address: op.address.clone(),
             host: op.host.clone(),
             boot: op.boot,
-            former_boot: before.and_then(|before| match before.boot == op.boot {
-                true => before.former_boot,
-                false => Some(before.boot),
+            former_boot: before.and_then(|before| {
+                if before.boot == op.boot { before.former_boot } else { Some(before.boot) }
             }),
             report: pb::BlockServiceReport { key: bytes::Bytes::new(), ..report.clone() },
             level: op.level,

@@ -257,9 +257,10 @@ mod tests {
             (mount(6, false), true, 1),
             (mount(6, true), true, 1),
         ] {
-            let step = match is_of_ann {
-                true => health.limited_request(&table, &op, &ann, Time(9), Time(9)),
-                false => health.request(&table, &op, Time(9)),
+            let step = if is_of_ann {
+                health.limited_request(&table, &op, &ann, Time(9), Time(9))
+            } else {
+                health.request(&table, &op, Time(9))
             };
             assert!(matches!(step, Ok(Step::Answer(Reply::Registered(_)))), "{step:?}");
             assert_eq!(health.list_mounts(Time(9)).mounts[0].mount.as_ref().unwrap().process, listed);

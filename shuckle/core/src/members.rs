@@ -50,9 +50,8 @@ impl Health {
             preferred,
         };
         let check = Check { health: self, rows: &rows, group, replicas, now };
-        let checked = check.possible(&wanted).and_then(|()| match op.force {
-            true => Ok(()),
-            false => check.safe(&wanted, &current, &present, op.preferred),
+        let checked = check.possible(&wanted).and_then(|()| {
+            if op.force { Ok(()) } else { check.safe(&wanted, &current, &present, op.preferred) }
         });
         if let Err(error) = checked {
             let unheard = wanted.voters.iter().chain(&present.voters).any(|&id| {

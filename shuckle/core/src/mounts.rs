@@ -80,9 +80,10 @@ impl Mounts {
         let place = (mount.host.clone(), mount.mountpoint.clone());
         let heard = Heard { mount: mount.clone(), last_seen: now, has_ended, limited };
         if let Some(known) = self.0.get_mut(&place) {
-            let stays = match known.limited == heard.limited {
-                true => known.is_recent(now) && known.is_newer_than(&heard),
-                false => heard.limited.is_some() && (has_ended || known.is_recent(now) && !known.has_ended),
+            let stays = if known.limited == heard.limited {
+                known.is_recent(now) && known.is_newer_than(&heard)
+            } else {
+                heard.limited.is_some() && (has_ended || known.is_recent(now) && !known.has_ended)
             };
             if !stays {
                 *known = heard;

@@ -123,11 +123,16 @@ impl World {
                 real.index += 1;
             }
             let live: Vec<u64> = real.voters.iter().copied().filter(|&id| self.up(id)).collect();
-            let leader = match live.len() > real.voters.len() / 2 {
-                true if live.contains(&wanted.preferred) => wanted.preferred,
-                true if live.contains(&real.leader) => real.leader,
-                true => live[0],
-                false => 0,
+            let leader = if live.len() > real.voters.len() / 2 {
+                if live.contains(&wanted.preferred) {
+                    wanted.preferred
+                } else if live.contains(&real.leader) {
+                    real.leader
+                } else {
+                    live[0]
+                }
+            } else {
+                0
             };
             real.term += u64::from(leader != real.leader);
             real.leader = leader;

@@ -150,9 +150,12 @@ pub fn is_current(map: &pb::ClusterMapReply, since: Time) -> bool {
 /// Files are exposed although the disks allow better. A cluster that cannot do better is healthy.
 pub fn exposed(map: &pb::ClusterMapReply) -> Option<String> {
     let hardware = Hardware::of(map);
-    let is_avoidable = |shape: &pb::Shape| match shape.is_fitted() {
-        true => can_survive_domain(shape, &hardware, map),
-        false => shape.is_exposed() && shape.can_be_safe(&room(map, shape.storage_class)),
+    let is_avoidable = |shape: &pb::Shape| {
+        if shape.is_fitted() {
+            can_survive_domain(shape, &hardware, map)
+        } else {
+            shape.is_exposed() && shape.can_be_safe(&room(map, shape.storage_class))
+        }
     };
     let needed = shapes(map).any(|(shape, _)| is_avoidable(shape)).then(|| needed(map))?;
     Some(format!("exposed: {}", needed_words(&needed)?))

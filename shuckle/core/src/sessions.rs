@@ -22,9 +22,10 @@ impl WriteId {
 
     /// As the header has it, if the operation is a write.
     pub(crate) fn of(header: &pb::RequestHeader, op: &Op) -> WriteId {
-        match header.session != 0 && is_write(op) {
-            true => WriteId { session: SessionId(header.session), sequence: header.sequence },
-            false => WriteId::NONE,
+        if header.session != 0 && is_write(op) {
+            WriteId { session: SessionId(header.session), sequence: header.sequence }
+        } else {
+            WriteId::NONE
         }
     }
 

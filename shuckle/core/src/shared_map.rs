@@ -189,9 +189,8 @@ pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
         ..Default::default()
     };
     // Clients name such disks in their errors.
-    let if_away = |info: &pb::BlockServiceInfo, text: &str| match crate::away::is_away(info) {
-        true => text.to_owned(),
-        false => String::new(),
+    let if_away = |info: &pb::BlockServiceInfo, text: &str| {
+        if crate::away::is_away(info) { text.to_owned() } else { String::new() }
     };
     let disk = |info: &pb::BlockServiceInfo| pb::BlockServiceInfo {
         id: info.id,

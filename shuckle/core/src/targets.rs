@@ -102,9 +102,10 @@ pub(crate) fn migrate(tx: &mut Tx<'_>) -> Result<(), TableError> {
     for disk in disks.iter_mut().filter(|disk| disk.was_closed_before_upgrade) {
         disk.flags &= !flags::DECOMMISSIONED;
     }
-    match disks.is_empty() {
-        true => Ok(()),
-        false => store(tx, present.targets_after_change(&Hardware::new(&disks, None))),
+    if disks.is_empty() {
+        Ok(())
+    } else {
+        store(tx, present.targets_after_change(&Hardware::new(&disks, None)))
     }
 }
 

@@ -217,9 +217,10 @@ fn span_counts(counts: &pb::SpanCounts) -> Check {
             && fits(&shape.on_drives)
             && fits(&shape.on_disks)
     };
-    match counts.shapes.iter().all(|count| count.shape.as_ref().is_some_and(is_valid)) {
-        true => Ok(()),
-        false => Err(malformed("a shape that no span can have")),
+    if counts.shapes.iter().all(|count| count.shape.as_ref().is_some_and(is_valid)) {
+        Ok(())
+    } else {
+        Err(malformed("a shape that no span can have"))
     }
 }
 

@@ -31,9 +31,6 @@ impl Registry {
             Op::CheckPurge(op) => !op.entries.is_empty(),
             _ => false,
         };
-        match is_purge {
-            true => self.map_here(pb::ClusterMap::default()).await?.check_purge(),
-            false => Ok(()),
-        }
+        if is_purge { self.map_here(pb::ClusterMap::default()).await?.check_purge() } else { Ok(()) }
     }
 }

@@ -289,9 +289,10 @@ impl Bench {
             report.drop_bounds();
         }
         // The builds that run at the same time, and how many runs they take.
-        let rounds = match !takes_turns || self.suite.passes_turns() {
-            true => vec![((0..builds.len()).collect(), self.runs)],
-            false => turns(builds.len(), self.runs).into_iter().map(|number| (vec![number], 1)).collect(),
+        let rounds = if !takes_turns || self.suite.passes_turns() {
+            vec![((0..builds.len()).collect(), self.runs)]
+        } else {
+            turns(builds.len(), self.runs).into_iter().map(|number| (vec![number], 1)).collect()
         };
         for (numbers, runs) in rounds {
             let measure = |(turn, number): (Turn, usize)| {

@@ -264,9 +264,10 @@ impl World {
                 }
                 let Some(envelope) = self.relay(envelope) else { return Ok(()) };
                 let process = self.nodes[to.0].process();
-                let result = match envelope.reply {
-                    true => process.on_reply(&mut self.kernel, envelope.tag, Some(envelope.parts)),
-                    false => process.on_request(&mut self.kernel, envelope),
+                let result = if envelope.reply {
+                    process.on_reply(&mut self.kernel, envelope.tag, Some(envelope.parts))
+                } else {
+                    process.on_request(&mut self.kernel, envelope)
                 };
                 crate::check::clock(&mut self.nodes[to.0], &self.kernel)?;
                 self.stopped(to, result)?;

@@ -144,10 +144,8 @@ impl Suite {
             if !tests.iter().any(|test| searches.contains(&test.id.program) == is_search) {
                 continue;
             }
-            let (mut nextest, operator) = match is_search {
-                true => (self.nextest_of_searches(), '&'),
-                false => (self.nextest("run"), '-'),
-            };
+            let (mut nextest, operator) =
+                if is_search { (self.nextest_of_searches(), '&') } else { (self.nextest("run"), '-') };
             let part = format!("{filter} {operator} binary_id(/^({})$/)", searches.join("|"));
             select(&mut nextest, &part);
             adjust(&mut nextest);

@@ -286,9 +286,10 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         if replica.leads_as_told() {
             replica.take_readable(&mut self.told.confirmed);
         }
-        match replica.committed > index {
-            true => self.jobs.behind.insert(id),
-            false => self.jobs.behind.remove(&id),
+        if replica.committed > index {
+            self.jobs.behind.insert(id)
+        } else {
+            self.jobs.behind.remove(&id)
         };
     }
 

@@ -186,9 +186,10 @@ impl<L: LogStore> Storage for GroupLog<L> {
                 // Raft accepts this error only where it can wait, and panics elsewhere. Everywhere, it
                 // accepts fewer entries than it asked for. The host finds the failure and stops before it
                 // acts on the result.
-                match context.can_async() {
-                    true => Err(raft::Error::Store(RaftStorageError::LogTemporarilyUnavailable)),
-                    false => Ok(Vec::new()),
+                if context.can_async() {
+                    Err(raft::Error::Store(RaftStorageError::LogTemporarilyUnavailable))
+                } else {
+                    Ok(Vec::new())
                 }
             });
         }

@@ -457,9 +457,10 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     /// The current role, which may differ from the one that was last reported.
     pub(crate) fn role_now(&self) -> Role {
-        match self.leads() {
-            true => Role::Leader { term: self.node.raft.term },
-            false => Role::Follower { leader: self.leader() },
+        if self.leads() {
+            Role::Leader { term: self.node.raft.term }
+        } else {
+            Role::Follower { leader: self.leader() }
         }
     }
 

@@ -178,9 +178,8 @@ fn write(
     mut writer: SnapshotWriter,
     given_up: &Mutex<bool>,
 ) -> Result<SnapshotMeta, StorageError> {
-    let goes_on = |is_given_up: bool| match is_given_up {
-        true => Err(StorageError::new("the snapshot was given up")),
-        false => Ok(()),
+    let goes_on = |is_given_up: bool| {
+        if is_given_up { Err(StorageError::new("the snapshot was given up")) } else { Ok(()) }
     };
     let meta = loop {
         goes_on(*given_up.lock())?;

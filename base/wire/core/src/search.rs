@@ -118,11 +118,12 @@ impl Search {
         if let Some(address) = self.choose(places, &trusted) {
             let trusted = trusted(&address);
             let alone = self.in_flight.is_empty();
-            let patience = match trusted {
-                _ if self.one_by_one => self.patience,
-                true if alone => self.patience,
-                true => self.patience / ASKED_AGAIN,
-                false => self.backoff.pause(entropy),
+            let patience = if self.one_by_one || (trusted && alone) {
+                self.patience
+            } else if trusted {
+                self.patience / ASKED_AGAIN
+            } else {
+                self.backoff.pause(entropy)
             };
             self.wake = now.saturating_add(patience);
             self.round.insert(address.clone());

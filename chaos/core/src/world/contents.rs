@@ -16,9 +16,10 @@ impl World {
         let Some((change, seen)) = self.behind(call, &truth).filter(|(_, seen)| *seen != truth) else {
             return truth;
         };
-        let answer = match seen.size == truth.size || truth.is_directory() {
-            true => "the former attributes".to_owned(),
-            false => format!("size {} instead of {}", seen.size, truth.size),
+        let answer = if seen.size == truth.size || truth.is_directory() {
+            "the former attributes".to_owned()
+        } else {
+            format!("size {} instead of {}", seen.size, truth.size)
         };
         if self.stays_behind(call, &change, &answer, "attributes") { seen } else { truth }
     }
@@ -36,9 +37,10 @@ impl World {
         let mut seen = truth.clone();
         seen.resize(former.size.saturating_sub(offset).min(size as u64) as usize, 0);
         self.past.of((call.file, Part::File)).undo(call.client, offset, &mut seen);
-        let answer = match seen.len() == truth.len() {
-            true => "the former bytes".to_owned(),
-            false => format!("{} former bytes instead of {}", seen.len(), truth.len()),
+        let answer = if seen.len() == truth.len() {
+            "the former bytes".to_owned()
+        } else {
+            format!("{} former bytes instead of {}", seen.len(), truth.len())
         };
         if seen != truth && self.stays_behind(call, &change, &answer, "contents") { seen } else { truth }
     }

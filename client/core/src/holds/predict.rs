@@ -118,10 +118,12 @@ impl Predictor<'_> {
     fn put(&mut self, op: &mut pb::PutSmall) -> Option<Prediction> {
         let is_plain =
             op.pieces.is_none() && op.not_after == 0 && op.new_version.is_none() && op.special_file == 0;
-        let (kind, fits) = match op.symlink {
-            true => (Kind::Symlink, (1..PATH_BYTES_MAX).contains(&op.bytes.len()) && !op.bytes.contains(&0)),
-            false if self.has_blocks => (Kind::WithBlocks, true),
-            false => (Kind::Inline, op.bytes.len() <= INLINE_BYTES_MAX as usize),
+        let (kind, fits) = if op.symlink {
+            (Kind::Symlink, (1..PATH_BYTES_MAX).contains(&op.bytes.len()) && !op.bytes.contains(&0))
+        } else if self.has_blocks {
+            (Kind::WithBlocks, true)
+        } else {
+            (Kind::Inline, op.bytes.len() <= INLINE_BYTES_MAX as usize)
         };
         if !is_plain || !fits {
             return None;

@@ -282,10 +282,8 @@ fn blocks_that_are_not_there_are_not_read() {
 fn a_slow_service_is_read_around_unless_there_is_no_way_around() {
     let disk = disk(16_384, 4, 2, 4096);
     let asked = |slow: &[u64]| {
-        let standing = |service: BlockServiceId| match slow.contains(&service.0) {
-            true => Standing::Slow,
-            false => Standing::Good,
-        };
+        let standing =
+            |service: BlockServiceId| if slow.contains(&service.0) { Standing::Slow } else { Standing::Good };
         let mut read = ReadSpan::new(disk.span.clone(), 0..4096, standing, 0);
         fetches(&mut read).iter().map(|fetch| fetch.index).collect::<Vec<_>>()
     };

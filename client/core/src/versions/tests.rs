@@ -149,9 +149,8 @@ impl Store {
         };
         let dropped = op.dropped.as_ref().map(|dropped| dropped.target);
         let has_file = self.file().is_some_and(|file| Some(file.target) != dropped);
-        let seen_until = |name: &[u8]| match name.ends_with(eggs_proto::names::BESIDE) {
-            true => op.second_seen_until,
-            false => op.seen_until,
+        let seen_until = |name: &[u8]| {
+            if name.ends_with(eggs_proto::names::BESIDE) { op.second_seen_until } else { op.seen_until }
         };
         let has_seen =
             entries.clone().all(|it| it.died_at <= seen_until(&it.name)) && op.newest.iter().all(is_there);

@@ -149,11 +149,10 @@ impl Place {
 
     fn removed(&self, context: &Context, pruned: io::Result<Pruned>) -> Outcome {
         let Pruned { removed_bytes, left_bytes, .. } = self.checked(pruned)?;
-        match self.json.json {
-            true => context.out.json(&json!({ "freed_bytes": removed_bytes, "used_bytes": left_bytes })),
-            false => {
-                context.out.line(format_args!("{} freed, {} left", size(removed_bytes), size(left_bytes)))
-            }
+        if self.json.json {
+            context.out.json(&json!({ "freed_bytes": removed_bytes, "used_bytes": left_bytes }))
+        } else {
+            context.out.line(format_args!("{} freed, {} left", size(removed_bytes), size(left_bytes)))
         }
     }
 }

@@ -90,9 +90,10 @@ impl Df {
         let client = context.client().await?;
         if client.is_limited() {
             let own = OwnPart::read(context, client).await?;
-            return match self.json.json {
-                true => context.out.json(&json!({ "directories": own.json() })),
-                false => context.out.line(own.text()),
+            return if self.json.json {
+                context.out.json(&json!({ "directories": own.json() }))
+            } else {
+                context.out.line(own.text())
             };
         }
         let mut map = heard_map(client).await?;

@@ -184,9 +184,10 @@ impl Disk {
                 tables::name_missing(new.as_slice());
                 change(context, tables::setup(context).replacing_disk(&old, new, !yes).await?, dry_run)
                     .await?;
-                context.out.line(match dry_run {
-                    true => "would empty the old disk, and take it off the list",
-                    false => "the old disk is off the list, and can be taken out",
+                context.out.line(if dry_run {
+                    "would empty the old disk, and take it off the list"
+                } else {
+                    "the old disk is off the list, and can be taken out"
                 })
             }
             DiskCommand::Drain { chosen, undo: true, .. } => {

@@ -60,14 +60,14 @@ impl Export {
         let (export, json, what) = match self.command {
             ExportCommand::Ls(json) => {
                 let exports = exports(context.client().await?).await?;
-                return match json.json {
-                    true => out.json(&exports.iter().map(document).collect::<Value>()),
-                    false if exports.is_empty() => out.line("there are no exports"),
-                    false => {
-                        let header = ["PATH", "BUCKET", "COMPLETE UP TO", "PROBLEM"];
-                        out.line(table(header, &[], exports.iter().cloned().map(row)))?;
-                        exports.iter().flat_map(left_out_lines).try_for_each(|line| out.line(line))
-                    }
+                return if json.json {
+                    out.json(&exports.iter().map(document).collect::<Value>())
+                } else if exports.is_empty() {
+                    out.line("there are no exports")
+                } else {
+                    let header = ["PATH", "BUCKET", "COMPLETE UP TO", "PROBLEM"];
+                    out.line(table(header, &[], exports.iter().cloned().map(row)))?;
+                    exports.iter().flat_map(left_out_lines).try_for_each(|line| out.line(line))
                 };
             }
             ExportCommand::Add { path, bucket, json, secret } => {

@@ -68,11 +68,10 @@ struct GcRun {
 /// known.
 fn old_policy_message(path: &str) -> String {
     let what = format!("{path}: its policy was set by an earlier version and keeps everything");
-    match path.starts_with('/') {
-        true => format!("{what}; `eggsctl policy set {} keep=…` sets it again", quoted(path)),
-        false => {
-            format!("{what}; if the directory was deleted, `eggsctl purge` with its old path removes it")
-        }
+    if path.starts_with('/') {
+        format!("{what}; `eggsctl policy set {} keep=…` sets it again", quoted(path))
+    } else {
+        format!("{what}; if the directory was deleted, `eggsctl purge` with its old path removes it")
     }
 }
 
@@ -140,9 +139,10 @@ impl GcRun {
         }
         let words = escape(self.path.as_bytes());
         let job = Upkeep::new(&client).put_collection(directory, &words).await.about(&self.path)?;
-        match self.json.json {
-            true => context.out.json(&Job::of(&job)),
-            false => context.out.line(format_args!("{words}: `eggsctl gc status` shows the progress")),
+        if self.json.json {
+            context.out.json(&Job::of(&job))
+        } else {
+            context.out.line(format_args!("{words}: `eggsctl gc status` shows the progress"))
         }
     }
 

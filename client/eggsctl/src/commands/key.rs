@@ -192,11 +192,10 @@ async fn list(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
 }
 
 async fn watch(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
-    let (directory, mut watch) = match path.means_directory() || path.is_root() {
-        true => {
-            (path.clone(), context.client().await?.directory(path.as_bytes()).await.about(path)?.watch_keys())
-        }
-        false => (path.parent(), key(context, path, None).await?.watch()),
+    let (directory, mut watch) = if path.means_directory() || path.is_root() {
+        (path.clone(), context.client().await?.directory(path.as_bytes()).await.about(path)?.watch_keys())
+    } else {
+        (path.parent(), key(context, path, None).await?.watch())
     };
     loop {
         match watch.changes().await {

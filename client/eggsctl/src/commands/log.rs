@@ -116,13 +116,12 @@ impl Log {
                 earlier: earlier.clone(),
                 object,
             };
-            match self.json.json {
-                true => out.json_row(&json(path, row))?,
-                false => {
-                    row.version.created_at = trees.client().date_of(row.version.created_at);
-                    row.version.died_at = row.version.died_at.map(|at| trees.client().date_of(at));
-                    self.print(&row, &zone, out)?;
-                }
+            if self.json.json {
+                out.json_row(&json(path, row))?;
+            } else {
+                row.version.created_at = trees.client().date_of(row.version.created_at);
+                row.version.died_at = row.version.died_at.map(|at| trees.client().date_of(at));
+                self.print(&row, &zone, out)?;
             }
             if let Earlier::Unread(error) = earlier {
                 return Err(error.into());

@@ -123,9 +123,10 @@ impl Ls {
             }
         }
         let (dead, json) = (self.dead || self.deleted, self.json.json);
-        let paths = match dead {
-            true => glob::expand_dead(&view, &self.paths).await?,
-            false => glob::expand(&view, &self.paths).await?,
+        let paths = if dead {
+            glob::expand_dead(&view, &self.paths).await?
+        } else {
+            glob::expand(&view, &self.paths).await?
         };
         let form = match (json, self.long, dead) {
             (true, ..) => Form::Json,

@@ -168,9 +168,10 @@ async fn get(context: &Context, trees: &Trees, typed: &ClusterPath, json: bool) 
         let Some((found, former)) = out.note(read(trees, path).await)? else { continue };
         if json {
             let document = document(path, &found, &former);
-            match is_pattern {
-                true => out.json_row(&document)?,
-                false => out.json(&document)?,
+            if is_pattern {
+                out.json_row(&document)?;
+            } else {
+                out.json(&document)?;
             }
             continue;
         }

@@ -79,9 +79,10 @@ impl Publish {
     fn print(&self, context: &Context, published: &Publication, fixed_path: &[u8]) -> Outcome {
         for DroppedPolicy { path, policy, reason, .. } in &published.dropped {
             let path = escape(path);
-            let what = match Setting::ALL.map(Setting::name).contains(policy) {
-                true => format!("loses its {policy}"),
-                false => format!("the policy {policy} is dropped"),
+            let what = if Setting::ALL.map(Setting::name).contains(policy) {
+                format!("loses its {policy}")
+            } else {
+                format!("the policy {policy} is dropped")
             };
             context.out.remark(format_args!("warning: {path}: {what}: {reason}"));
         }

@@ -85,9 +85,10 @@ struct JsonReport {
 impl Purge {
     pub async fn run(self, context: &Context) -> Outcome {
         let progress = Progress::new();
-        let trees = match self.break_locks {
-            true => context.printing(&context.daemon(&self.secret).await?, |_, _| Ok(())),
-            false => context.trees().await?,
+        let trees = if self.break_locks {
+            context.printing(&context.daemon(&self.secret).await?, |_, _| Ok(()))
+        } else {
+            context.trees().await?
         };
         let trees = trees.progress(&progress);
         let before = match self.before.as_ref().or(self.older_than.as_ref()) {

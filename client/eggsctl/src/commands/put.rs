@@ -40,9 +40,12 @@ impl Put {
         let (sources, destination) = split(&self.paths)?;
         let destination = crate::args::typed_path(destination)
             .map_err(|error| Failure::Usage(format!("destination '{}': {error}", destination.display())))?;
-        let inputs = sources.iter().map(|source| match source == "-" {
-            true => Input::Stream("standard input".to_owned(), Box::new(tokio::io::stdin())),
-            false => source.into(),
+        let inputs = sources.iter().map(|source| {
+            if source == "-" {
+                Input::Stream("standard input".to_owned(), Box::new(tokio::io::stdin()))
+            } else {
+                source.into()
+            }
         });
         let options = CopyOptions::new().recursive(self.recursive).no_clobber(self.no_clobber);
         let trees = context.trees().await?;

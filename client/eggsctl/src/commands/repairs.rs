@@ -58,10 +58,12 @@ fn text(map: &pb::ClusterMapReply) -> String {
             .to_owned();
     };
     let place = format!("janitor on host {} at {}", janitor.host, janitor.address);
-    let text = match janitor.alive {
-        true if janitor.members.len() > 1 => members(janitor),
-        true => place,
-        false => format!("{place}: {}", unreachable(janitor.last_seen)),
+    let text = if !janitor.alive {
+        format!("{place}: {}", unreachable(janitor.last_seen))
+    } else if janitor.members.len() > 1 {
+        members(janitor)
+    } else {
+        place
     };
     if janitor.tasks.is_empty() {
         return format!("{text}\nnothing to do");
@@ -105,10 +107,12 @@ fn row(task: &pb::JanitorTask, shown: Task) -> [String; 8] {
     };
     let total = if task.bytes_total == 0 { none() } else { size(task.bytes_total) };
     let rate = if task.bytes_per_second == 0 { none() } else { format!("{}/s", size(task.bytes_per_second)) };
-    let state = match task.state.is_empty() {
-        true if repair && task.least_redundancy == NOTHING_AT_RISK => "done: the disk is empty".to_owned(),
-        true if task.spans_total > 0 => format!("{} of {} {items}", task.spans_done, task.spans_total),
-        _ => escape(task.state.as_bytes()),
+    let state = if task.state.is_empty() && repair && task.least_redundancy == NOTHING_AT_RISK {
+        "done: the disk is empty".to_owned()
+    } else if task.state.is_empty() && task.spans_total > 0 {
+        format!("{} of {} {items}", task.spans_done, task.spans_total)
+    } else {
+        escape(task.state.as_bytes())
     };
     [
         shown.kind.to_owned(),

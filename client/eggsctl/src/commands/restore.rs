@@ -134,9 +134,10 @@ impl Restore {
         if self.read_only || !self.may_ask() {
             return Ok(self.yes || self.read_only);
         }
-        match prompt::yes("Restore the cluster?").await? {
-            true => Ok(true),
-            false => Err(Failure::refused("", "not confirmed: nothing was changed")),
+        if prompt::yes("Restore the cluster?").await? {
+            Ok(true)
+        } else {
+            Err(Failure::refused("", "not confirmed: nothing was changed"))
         }
     }
 }

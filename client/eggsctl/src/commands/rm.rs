@@ -57,12 +57,10 @@ impl Rm {
 
     async fn remove(&self, trees: &Trees, path: &ClusterPath) -> Outcome {
         if self.unfinished && !path.is_root() {
-            return match trees.remove_unfinished(path).await? || self.force {
-                true => Ok(()),
-                false => Err(Failure::refused(
-                    path,
-                    "no interrupted copy to it was started by this user on this host",
-                )),
+            return if trees.remove_unfinished(path).await? || self.force {
+                Ok(())
+            } else {
+                Err(Failure::refused(path, "no interrupted copy to it was started by this user on this host"))
             };
         }
         trees

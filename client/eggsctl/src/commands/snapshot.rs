@@ -205,15 +205,16 @@ impl SnapshotCreate {
         if Typed::parse(&made.name).is_ok() && Moment::of_snapshot(&made.name) != made.name {
             warn(&moment::is_a_time(&made.name));
         }
-        match self.json.json {
-            true => context.out.json(&JsonSnapshot::of(&made, locked_until)),
-            false => context.out.line(format_args!(
+        if self.json.json {
+            context.out.json(&JsonSnapshot::of(&made, locked_until))
+        } else {
+            context.out.line(format_args!(
                 "{}: read it with --at {} or --at {}{}",
                 escape(made.name.as_bytes()),
                 quoted(Moment::of_snapshot(&made.name)),
                 times::rfc3339(made.instant),
                 end.unwrap_or_default()
-            )),
+            ))
         }
     }
 }

@@ -56,9 +56,10 @@ impl Stat {
         let paths = glob::expand(&view, &self.paths).await?;
         for (index, path) in paths.iter().enumerate() {
             let Some(found) = out.note(describe(&trees, &view, path).await)? else { continue };
-            match self.json.json {
-                true => documents.push(json(&found)),
-                false => out.line(format_args!("{}{}", if index > 0 { "\n" } else { "" }, text(&found)))?,
+            if self.json.json {
+                documents.push(json(&found));
+            } else {
+                out.line(format_args!("{}{}", if index > 0 { "\n" } else { "" }, text(&found)))?;
             }
         }
         if self.json.json {
@@ -77,10 +78,7 @@ impl Stat {
 async fn describe(trees: &Trees, view: &View, path: &ClusterPath) -> Outcome<Description> {
     let Inspection { metadata, details, pieces, object, .. } = trees.inspect(view, path).await?;
     let is_past = !view.time().is_unset();
-    let kept = match is_past {
-        true => trees.kept_until(path, view.time()).await?.map(kept_message),
-        false => None,
-    };
+    let kept = if is_past { trees.kept_until(path, view.time()).await?.map(kept_message) } else { None };
     Ok(Description { path: path.clone(), metadata, details, pieces, object, kept, is_past })
 }
 
@@ -98,9 +96,10 @@ fn text(found: &Description) -> String {
     let metadata = &found.metadata;
     let told = |attribute: String| known(metadata, attribute).unwrap_or_else(|| "unknown".to_owned());
     // What the time of a directory was before its last change is not kept.
-    let mtime = match found.is_past && metadata.is_directory() && metadata.mtime.is_unset() {
-        true => "unknown".to_owned(),
-        false => told(metadata.mtime.0.cast_signed().to_string()),
+    let mtime = if found.is_past && metadata.is_directory() && metadata.mtime.is_unset() {
+        "unknown".to_owned()
+    } else {
+        told(metadata.mtime.0.cast_signed().to_string())
     };
     let mut lines = vec![
         format!("inode={}", metadata.inode),

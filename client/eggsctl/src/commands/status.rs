@@ -96,9 +96,10 @@ impl Status {
 }
 
 fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> String {
-    let access = match status.access.closed {
-        true => "closed: authentication is required".to_owned(),
-        false => tables::close_advice(shuckle),
+    let access = if status.access.closed {
+        "closed: authentication is required".to_owned()
+    } else {
+        tables::close_advice(shuckle)
     };
     let mut lines = vec![format!("access       {access}")];
     lines.extend(map.access_counts.as_ref().map(|counts| format!("             {}", who(counts))));

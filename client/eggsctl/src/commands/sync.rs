@@ -197,9 +197,10 @@ impl Sync {
         drop(shown);
         let synced = result.as_ref().unwrap_or_else(|failed| failed.summary());
         if synced.has_skipped_removal {
-            let why = match self.dry_run {
-                true => "nothing would be removed, since not everything could be read",
-                false => "nothing was removed, since not everything could be copied",
+            let why = if self.dry_run {
+                "nothing would be removed, since not everything could be read"
+            } else {
+                "nothing was removed, since not everything could be copied"
             };
             context.out.remark(why);
         }

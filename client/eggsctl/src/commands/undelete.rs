@@ -150,11 +150,12 @@ fn print_event(dry_run: bool, out: &Out, event: Event<'_>) -> Outcome {
         Event::Undeleted { path, inode } if dry_run => ("+ ", path, inode),
         Event::Displaced { path, inode } if dry_run => ("- ", path, inode),
         Event::StaysElsewhere { path, inode, now } => {
-            let words = match inode.is_directory() {
-                true => format!(
+            let words = if inode.is_directory() {
+                format!(
                     "was moved to {now} and stays there as it is now; --copy puts a copy here, as it was then"
-                ),
-                false => format!("was moved to {now} and stays there; --copy puts a copy here"),
+                )
+            } else {
+                format!("was moved to {now} and stays there; --copy puts a copy here")
             };
             Failure::refused(path, words).print(out.command);
             return Ok(());

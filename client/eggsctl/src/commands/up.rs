@@ -391,9 +391,10 @@ async fn await_checks(cluster: &mut Cluster) -> Outcome {
 }
 
 fn disk(text: &str) -> Result<Disk, String> {
-    match text.contains("://") {
-        true => eggs_embedded::bucket(text).map(Disk::Bucket),
-        false => text.parse().map(Disk::Folder),
+    if text.contains("://") {
+        eggs_embedded::bucket(text).map(Disk::Bucket)
+    } else {
+        text.parse().map(Disk::Folder)
     }
 }
 
@@ -474,28 +475,29 @@ fn ready(
 ) -> String {
     let program = program();
     let here = reachable(address).to_string();
-    let (shuckle, commands) = match usual == [here.as_str()] {
-        true => (String::new(), String::new()),
-        false => {
-            let usual = usual.join(", ");
-            let commands = format!(
-                "commands   without --shuckle use the cluster at {usual}; to use this one: export EGGS_SHUCKLE={here}\n  "
-            );
-            (format!(" --shuckle {here}"), commands)
-        }
+    let (shuckle, commands) = if usual == [here.as_str()] {
+        (String::new(), String::new())
+    } else {
+        let usual = usual.join(", ");
+        let commands = format!(
+            "commands   without --shuckle use the cluster at {usual}; to use this one: export EGGS_SHUCKLE={here}\n  "
+        );
+        (format!(" --shuckle {here}"), commands)
     };
     // People may expect a cluster here whose directory is lost or not mounted.
-    let new = match is_new {
-        true => format!(
+    let new = if is_new {
+        format!(
             "new        and empty, since that directory had no cluster. `{program} restore` brings a lost one back from its disks\n  "
-        ),
-        false => String::new(),
+        )
+    } else {
+        String::new()
     };
-    let open = match is_open {
-        true => format!(
+    let open = if is_open {
+        format!(
             "open       to everybody who reaches it: they can read, change and delete files. To close it: {program} close --shuckle {here}\n  "
-        ),
-        false => String::new(),
+        )
+    } else {
+        String::new()
     };
     let down = match data_directory(None) {
         Ok(default) if default == data => format!("{program} down"),

@@ -64,9 +64,10 @@ impl Verify {
         let client = context.client().await?;
         let disks = Disks::of(client.cluster_map().await?);
         let view = client.at(Time::ZERO);
-        let paths = match self.history {
-            true => glob::expand_deleted(&view, &self.paths).await?,
-            false => glob::expand(&view, &self.paths).await?,
+        let paths = if self.history {
+            glob::expand_deleted(&view, &self.paths).await?
+        } else {
+            glob::expand(&view, &self.paths).await?
         };
         let (json, each) = (self.json.json, !self.recursive || context.global.verbose > 0);
         let lists = Arc::new(Mutex::new(JsonLists::default()));
@@ -94,9 +95,10 @@ impl Verify {
             let until =
                 died_at.map(|at| format!(" (in history, until {})", times::local(dates.date_of(at), &zone)));
             let until = until.unwrap_or_default();
-            let lines = match each {
-                true => verified.findings.iter().map(|finding| words(finding, &disks)).collect(),
-                false => vec![file_message(verified)],
+            let lines = if each {
+                verified.findings.iter().map(|finding| words(finding, &disks)).collect()
+            } else {
+                vec![file_message(verified)]
             };
             for line in lines {
                 out.named_line("", &path.to_bytes(), None, format!("{until}{line}").as_bytes())?;

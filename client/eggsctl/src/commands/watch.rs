@@ -74,9 +74,10 @@ impl Watch {
         while let Some(batch) = stop.run_until_cancelled(watch.next_batch()).await {
             let batch = batch?;
             let lines = spool.lock().finish(&batch).map_err(spool::failure)?;
-            match self.command.is_empty() {
-                true => print(&context.out, lines)?,
-                false => self.run_command(context, &batch, lines).await?,
+            if self.command.is_empty() {
+                print(&context.out, lines)?;
+            } else {
+                self.run_command(context, &batch, lines).await?;
             }
             watch.commit().await?;
         }

@@ -95,10 +95,7 @@ impl Why {
             let mut document = self.document(path, &told, &pieces, &disks);
             document["read"]["cached_bytes"] = cached.into();
             document["error"] = json!(failed.as_ref().map(Failure::reason));
-            match is_pattern {
-                true => out.json_row(&document)?,
-                false => out.json(&document)?,
-            }
+            if is_pattern { out.json_row(&document)? } else { out.json(&document)? }
         } else {
             out.named_line("", path.as_bytes(), None, b"")?;
             for line in self.lines(&told, &pieces, failed.is_some(), &disks) {

@@ -174,9 +174,10 @@ fn disk_state(disk: &pb::BlockServiceInfo) -> DiskState {
 /// For people: how far the scrub of a single disk is. `None` if it has none.
 pub fn scrub_progress(disk: &pb::BlockServiceInfo) -> Option<String> {
     let scrub = disk.scrub?;
-    let step = match scrub.is_checked() {
-        false => format!("{} of {SHARDS} shards are checked", scrub.shards_checked),
-        true => format!("checked; unneeded blocks are erased for {} of {SHARDS} shards", scrub.shards_swept),
+    let step = if scrub.is_checked() {
+        format!("checked; unneeded blocks are erased for {} of {SHARDS} shards", scrub.shards_swept)
+    } else {
+        format!("{} of {SHARDS} shards are checked", scrub.shards_checked)
     };
     let waits = if flags::readable(disk.flags) { "" } else { "; waiting for the disk" };
     Some(format!("{step}{waits}"))

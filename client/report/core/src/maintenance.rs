@@ -207,9 +207,10 @@ fn tasks<About>(map: &pb::ClusterMapReply, about: fn(Option<String>) -> About) -
     let task = |task: &pb::JanitorTask| {
         let id = (task.about != 0).then(|| BlockServiceId(task.about).to_string());
         let is_directory = matches!(task.kind(), JanitorTaskRestripe | JanitorTaskCollect);
-        let name = match is_directory {
-            true => map.jobs.iter().find(|job| job.directory == task.about).map(|job| &job.path),
-            false => map.block_services.iter().find(|info| info.id == task.about).map(|info| &info.path),
+        let name = if is_directory {
+            map.jobs.iter().find(|job| job.directory == task.about).map(|job| &job.path)
+        } else {
+            map.block_services.iter().find(|info| info.id == task.about).map(|info| &info.path)
         };
         Task {
             kind: task_kind(task.kind()),

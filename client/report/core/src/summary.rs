@@ -170,13 +170,12 @@ impl Summary {
             created_at_ms: created_at.0 / MILLISECOND,
             uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
             replicas: map.replicas,
-            health: match is_current {
-                true => health(summary.state, summary.reasons),
+            health: if is_current {
+                health(summary.state, summary.reasons)
+            } else {
                 // Earlier problems say nothing about the present.
-                false => {
-                    let (state, text) = (State::Unavailable, registry.trouble.clone());
-                    health(state, vec![eggs_shuckle_core::Reason::of(Kind::NoLeader, state, text)])
-                }
+                let (state, text) = (State::Unavailable, registry.trouble.clone());
+                health(state, vec![eggs_shuckle_core::Reason::of(Kind::NoLeader, state, text)])
             },
             can_lose: is_current.then(|| Safety::of(map).into()),
             access: access(map, is_current),

@@ -9,9 +9,10 @@ use crate::error::{ClientError, Result};
 impl EdenFile {
     /// Lists files of other shards, so that their loans end with this file.
     pub async fn list(&mut self, lenders: Vec<u64>) -> Result<()> {
-        match self.has_begun() {
-            true => self.extend(pb::ExtendEden { lenders, ..Default::default() }).await.map(drop),
-            false => self.begin(None, lenders).await.map(drop),
+        if self.has_begun() {
+            self.extend(pb::ExtendEden { lenders, ..Default::default() }).await.map(drop)
+        } else {
+            self.begin(None, lenders).await.map(drop)
         }
     }
 

@@ -352,9 +352,10 @@ impl Directory {
         let file = self.put_small(name, Bytes::new(), options);
         let more = self.client.more(more, false).with_name;
         let op = write_op::Op::PutSmall(pb::PutSmall { placeholder: true, more, ..file });
-        let queued = match is_deferred {
-            true => shared.queue(self.inode.shard(), &op, Urgency::Deferred, shared.deadline()).await?,
-            false => None,
+        let queued = if is_deferred {
+            shared.queue(self.inode.shard(), &op, Urgency::Deferred, shared.deadline()).await?
+        } else {
+            None
         };
         let result = match queued {
             Some(result) => result,

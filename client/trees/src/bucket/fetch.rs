@@ -135,18 +135,17 @@ impl Visitor for Fetch {
             None => node.has_folder_blob.then(|| node.key.trim_end_matches('/').to_owned()),
         };
         if let Some((above, name)) = node.above.as_ref().filter(|_| node.exists || !job.options.dry_run) {
-            let found = match node.exists {
-                true => above.directory(name).await,
-                false => {
-                    let xattrs = Vec::from_iter(marker.is_none().then(|| (IMPLIED.into(), Bytes::new())));
-                    make_or_find(
-                        above,
-                        name,
-                        job.run.client().own_attributes(0o755),
-                        MoreAttributes { xattrs, ..Default::default() },
-                    )
-                    .await
-                }
+            let found = if node.exists {
+                above.directory(name).await
+            } else {
+                let xattrs = Vec::from_iter(marker.is_none().then(|| (IMPLIED.into(), Bytes::new())));
+                make_or_find(
+                    above,
+                    name,
+                    job.run.client().own_attributes(0o755),
+                    MoreAttributes { xattrs, ..Default::default() },
+                )
+                .await
             };
             let Some(directory) = self.unless_in_the_way(found.about(&node.path))? else { return Ok(()) };
             node.directory = Some(directory);

@@ -101,9 +101,10 @@ impl End {
             let known = self.items.len();
             self.next_page(job).await?;
             for (name, item) in self.items.split_off(known) {
-                match is_deferred(&name) {
-                    true => drop(self.deferred.insert(name, item)),
-                    false => self.items.push_back((name, item)),
+                if is_deferred(&name) {
+                    drop(self.deferred.insert(name, item));
+                } else {
+                    self.items.push_back((name, item));
                 }
             }
         }

@@ -98,10 +98,7 @@ impl NewObject {
         let metadata = &mut changed.description.metadata;
         changed.extra.seal = attributes::seal(metadata);
         metadata.insert(EXTRA.to_owned(), serde_json::to_string(&changed.extra).unwrap_or_default());
-        match changed.description.fits(self.provider) {
-            true => *self = changed,
-            false => self.is_whole = false,
-        }
+        if changed.description.fits(self.provider) { *self = changed } else { self.is_whole = false }
     }
 }
 

@@ -144,9 +144,10 @@ impl Partial {
     /// A free name in the same directory.
     fn beside(local: &Path, resumable: bool) -> Partial {
         let random = RandomState::new().build_hasher().finish();
-        let name = match resumable {
-            true => format!(".eggsctl-{random:016x}.partial"),
-            false => format!(".eggsctl-{}-{random:016x}.partial", boot_digits().unwrap_or("00000000")),
+        let name = if resumable {
+            format!(".eggsctl-{random:016x}.partial")
+        } else {
+            format!(".eggsctl-{}-{random:016x}.partial", boot_digits().unwrap_or("00000000"))
         };
         Partial { path: local.with_file_name(name), stays: false }
     }
@@ -183,9 +184,10 @@ impl Partial {
     /// Gives the file its own name. If that fails, the file is removed.
     pub(crate) fn rename(mut self, local: &Path, no_clobber: bool) -> io::Result<()> {
         self.stays = false;
-        let renamed = match no_clobber {
-            true => rustix::fs::renameat_with(CWD, &self.path, CWD, local, RenameFlags::NOREPLACE),
-            false => rustix::fs::rename(&self.path, local),
+        let renamed = if no_clobber {
+            rustix::fs::renameat_with(CWD, &self.path, CWD, local, RenameFlags::NOREPLACE)
+        } else {
+            rustix::fs::rename(&self.path, local)
         };
         if no_clobber && matches!(renamed, Err(Errno::INVAL | Errno::NOSYS)) {
             return self.link(local);

@@ -59,9 +59,10 @@ pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortag
         } else if domains.len() < needed {
             let shape = Shape { data: rule.data, parity: rule.parity, ..Default::default() };
             let what =
-                match rule.parity == 0 || shape.can_be_safe(&domains.values().copied().collect::<Vec<_>>()) {
-                    true => "crowded, which does no harm",
-                    false => "exposed, and be lost with one domain",
+                if rule.parity == 0 || shape.can_be_safe(&domains.values().copied().collect::<Vec<_>>()) {
+                    "crowded, which does no harm"
+                } else {
+                    "exposed, and be lost with one domain"
                 };
             let text = format!(
                 "{layout} needs {needed} failure domains with {class} disks, there are {}: spans will be {what}",

@@ -116,9 +116,10 @@ impl Uploader {
     async fn put_or_link(&self, directory: &Directory, path: &ClusterPath, file: LocalFile) -> Result {
         let original = (LinkedFile::of_local(&file.metadata), file.metadata.len());
         let to = (CopyName::in_cluster(directory, &file.name), self.replace);
-        let copy = match file.metadata.is_file() {
-            true => self.put_large(directory, path, file).boxed(),
-            false => self.put_other(directory, path, file).boxed(),
+        let copy = if file.metadata.is_file() {
+            self.put_large(directory, path, file).boxed()
+        } else {
+            self.put_other(directory, path, file).boxed()
         };
         self.transfer.copy_or_link(original, to, copy).await
     }

@@ -270,9 +270,10 @@ impl Fingerprints {
     pub(crate) fn may_be_same(&self, name: &[u8], source: &State) -> bool {
         let has_time = |step| self.has_time(name, source, step);
         source.kind.has_contents()
-            && match self.compares_contents {
-                true => self.has(name, source, &Stamp::Any),
-                false => !self.has_crcs && !has_time(self.time_step) && TIME_STEPS.into_iter().any(has_time),
+            && if self.compares_contents {
+                self.has(name, source, &Stamp::Any)
+            } else {
+                !self.has_crcs && !has_time(self.time_step) && TIME_STEPS.into_iter().any(has_time)
             }
     }
 

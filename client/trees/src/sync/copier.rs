@@ -100,9 +100,10 @@ impl Copier {
             (WriteEnd::Named(parent, path), None) => {
                 let name = path.name().unwrap_or_default();
                 let found = unless_missing(parent.lookup(name).await).about(path)?;
-                match found.is_some_and(|found| found.inode.is_directory()) {
-                    true => WriteEnd::Cluster(parent.directory(name).await.about(path)?, path.clone()),
-                    false => WriteEnd::Nothing,
+                if found.is_some_and(|found| found.inode.is_directory()) {
+                    WriteEnd::Cluster(parent.directory(name).await.about(path)?, path.clone())
+                } else {
+                    WriteEnd::Nothing
                 }
             }
         })

@@ -40,12 +40,14 @@ impl FromStr for Location {
 impl Location {
     /// `eggs:/path` is in the cluster, and every other path is local.
     pub fn typed(typed: &OsStr) -> Result<Location> {
-        match typed.as_bytes().starts_with(IN_CLUSTER.as_bytes()) {
-            false if typed.is_empty() => Err(Error::invalid("a path is empty")),
-            false => Ok(Location::Local(PathBuf::from(typed))),
-            true => ClusterPath::typed(typed)
+        if typed.as_bytes().starts_with(IN_CLUSTER.as_bytes()) {
+            ClusterPath::typed(typed)
                 .map(Location::Cluster)
-                .map_err(|error| Error::invalid(format!("'{}': {error}", typed.display()))),
+                .map_err(|error| Error::invalid(format!("'{}': {error}", typed.display())))
+        } else if typed.is_empty() {
+            Err(Error::invalid("a path is empty"))
+        } else {
+            Ok(Location::Local(PathBuf::from(typed)))
         }
     }
 

@@ -92,9 +92,10 @@ impl SyncPattern {
         if self.of_directories && !is_directory {
             return false;
         }
-        match self.of_path {
-            true => self.pattern.matches(above.join(name).to_bytes().get(1..).unwrap_or_default()),
-            false => self.pattern.matches(name),
+        if self.of_path {
+            self.pattern.matches(above.join(name).to_bytes().get(1..).unwrap_or_default())
+        } else {
+            self.pattern.matches(name)
         }
     }
 }

@@ -205,15 +205,16 @@ impl SyncTree {
                 continue;
             }
             progress.comparing(|| node.path.join(&item.name).to_string().trim_start_matches('/').to_owned());
-            let same = match there.may_be_same(&item.name, &item.state) {
-                false => None,
-                true => match self.copier.same_contents(to, there, &item).await {
+            let same = if there.may_be_same(&item.name, &item.state) {
+                match self.copier.same_contents(to, there, &item).await {
                     Ok(same) => Some(same),
                     Err(error) => {
                         broken |= run.is_refused(Err(error))?;
                         continue;
                     }
-                },
+                }
+            } else {
+                None
             };
             let mut difference = there.difference(&item.name, &item.state, same);
             // This comes before the check of hard links, which would make the damaged file the target of new links.
@@ -350,10 +351,11 @@ impl Visitor for SyncTree {
                 if self.options.leaves_out(&node.path, &item.name, is_directory) || is_partial(&item.name) {
                     continue;
                 }
-                match is_directory {
-                    true => entered.children.extend(self.child(node, &to, &there, known.as_ref(), item)?),
-                    false if self.makes_room.load(Relaxed) => {}
-                    false => files.push(item),
+                if is_directory {
+                    entered.children.extend(self.child(node, &to, &there, known.as_ref(), item)?);
+                } else if self.makes_room.load(Relaxed) {
+                } else {
+                    files.push(item);
                 }
             }
             entered.broken |= self.page(node, &to, &there, files).await?;

@@ -79,9 +79,10 @@ impl Filling {
             return Ok(carried.below(client, &directory, kind));
         }
         let found = into.inherited_from(name, replace).await?;
-        Ok(match found.is_directory() {
-            true => carried.below(client, &found.permissions(), kind),
-            false => carried.with(&found.permissions().of_replacement()),
+        Ok(if found.is_directory() {
+            carried.below(client, &found.permissions(), kind)
+        } else {
+            carried.with(&found.permissions().of_replacement())
         })
     }
 }

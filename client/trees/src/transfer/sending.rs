@@ -62,10 +62,7 @@ impl Sending<'_> {
                 Original::Local(file, _) => file.metadata.len(),
                 Original::Cluster(file, _) => file.size(),
             };
-            let sent = match bytes >= RESUMED_BYTES_MIN {
-                true => self.resumable().await,
-                false => self.at_once().await,
-            };
+            let sent = if bytes >= RESUMED_BYTES_MIN { self.resumable().await } else { self.at_once().await };
             match sent {
                 Ok(result) => result,
                 Err(error) => Err(self.error(error).await),

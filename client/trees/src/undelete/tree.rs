@@ -99,9 +99,10 @@ impl UndeleteTree {
             };
             // These may replace what others lead to, so the others are searched for once more.
             let (dead, others): (Vec<_>, Vec<_>) = moved.into_iter().partition(died);
-            let (now, later) = match self.replace && !dead.is_empty() {
-                true => (dead, others),
-                false => (dead.into_iter().chain(others).collect(), Vec::new()),
+            let (now, later) = if self.replace && !dead.is_empty() {
+                (dead, others)
+            } else {
+                (dead.into_iter().chain(others).collect(), Vec::new())
             };
             (directories, moved) = (Vec::new(), later);
             for node in now {
@@ -208,9 +209,10 @@ impl UndeleteTree {
     }
 
     fn is_back(&self, node: &Node) -> Result {
-        match node.inode.is_directory() {
-            true => self.done.lock().directories += 1,
-            false => self.done.lock().files += 1,
+        if node.inode.is_directory() {
+            self.done.lock().directories += 1;
+        } else {
+            self.done.lock().files += 1;
         }
         self.run.progress().files(1);
         self.run.report(Event::Undeleted { path: &node.path, inode: node.inode })
@@ -307,9 +309,10 @@ impl UndeleteTree {
         let (directories, files): (Vec<_>, Vec<_>) =
             deaths.into_iter().partition(|death| death.target.is_directory());
         for deaths in files.chunks(NAMES_AT_ONCE).chain(directories.chunks(DIRECTORIES_AT_ONCE)) {
-            let undeleted = match self.dry_run || deaths[0].target.is_directory() {
-                true => self.each(node, deaths).await,
-                false => self.run.client().undelete_many(node.inode, deaths).await,
+            let undeleted = if self.dry_run || deaths[0].target.is_directory() {
+                self.each(node, deaths).await
+            } else {
+                self.run.client().undelete_many(node.inode, deaths).await
             };
             self.are_back(node, deaths, undeleted, entered).await?;
         }
@@ -356,12 +359,13 @@ impl UndeleteTree {
     pub(super) async fn check_unwritten(&self, then: &Metadata, path: &TreePath) -> Result {
         let Some(anchor) = then.anchor() else { return Ok(()) };
         let now = self.run.client().names_in(anchor, "").about(path)?.lookup(ANCHORED).await.about(path)?;
-        match now.inode == then.inode {
-            true => Ok(()),
-            false => Err(Error::refused(
+        if now.inode == then.inode {
+            Ok(())
+        } else {
+            Err(Error::refused(
                 path,
                 "has hard links and was written since, so only a copy from history has the old contents",
-            )),
+            ))
         }
     }
 

@@ -221,9 +221,10 @@ impl Steps for Move {
         if let Some(replaced) = self.replaced() {
             locks = locks.with(Resource::Directory(replaced), Mode::Exclusive);
         }
-        match self.target().is_directory() {
-            true => locks.with(Resource::Directory(self.target()), Mode::Shared),
-            false => locks,
+        if self.target().is_directory() {
+            locks.with(Resource::Directory(self.target()), Mode::Shared)
+        } else {
+            locks
         }
     }
 

@@ -88,9 +88,10 @@ impl Steps for Purge {
 
     fn locks(&self) -> LockSet {
         let locks = LockSet::default().with_name(self.directory(), &self.op.name);
-        match self.target().is_directory() {
-            true => locks.with(Resource::Directory(self.target()), Mode::Exclusive),
-            false => locks,
+        if self.target().is_directory() {
+            locks.with(Resource::Directory(self.target()), Mode::Exclusive)
+        } else {
+            locks
         }
     }
 
@@ -120,9 +121,10 @@ impl Steps for Purge {
             }
             (State::PurgingEdge, Outcome::Done { .. } | Outcome::Linked { .. }) => {
                 self.state = State::Purging;
-                self.on_target(match self.target().is_directory() {
-                    true => Op::PurgeDirectory(pb::PurgeDirectory { transaction, directory }),
-                    false => Op::PurgeFile(pb::PurgeFile { transaction, file: self.op.target }),
+                self.on_target(if self.target().is_directory() {
+                    Op::PurgeDirectory(pb::PurgeDirectory { transaction, directory })
+                } else {
+                    Op::PurgeFile(pb::PurgeFile { transaction, file: self.op.target })
                 })
             }
             (State::PurgingEdge, Outcome::Refused(error, message)) if self.target().is_directory() => {

@@ -146,9 +146,10 @@ impl Steps for Undelete {
         let locks = LockSet::default()
             .with_name(self.old_directory(), &self.op.name)
             .with_name(self.new_directory(), &self.op.new_name);
-        match self.target().is_directory() {
-            true => locks.with(Resource::Directory(self.target()), Mode::Exclusive),
-            false => locks,
+        if self.target().is_directory() {
+            locks.with(Resource::Directory(self.target()), Mode::Exclusive)
+        } else {
+            locks
         }
     }
 

@@ -30,17 +30,19 @@ impl Controller {
     /// Makes the user and the Secret, unless both exist. A login that a node may be using is never replaced.
     pub(super) async fn give_login(&self, client: &Client, name: &Name) -> Result {
         let has_secret = self.has_secret(name).await?;
-        let login = match has_user(client, name).await? {
-            true if has_secret => return Ok(()),
-            // The cluster has only a hash of the login that never reached a Secret.
-            true => client.renew_user(&name.user()).await?,
-            false => {
-                // A Secret of an earlier installation goes first, or a retry would take it for that of the new user.
-                if has_secret {
-                    self.secrets.remove(name).await?;
-                }
-                client.add_user_as(&name.user(), ClusterRole::None).await?
+        let login = if has_user(client, name).await? {
+            if has_secret {
+                return Ok(());
+            } else {
+                // The cluster has only a hash of the login that never reached a Secret.
+                client.renew_user(&name.user()).await?
             }
+        } else {
+            // A Secret of an earlier installation goes first, or a retry would take it for that of the new user.
+            if has_secret {
+                self.secrets.remove(name).await?;
+            }
+            client.add_user_as(&name.user(), ClusterRole::None).await?
         };
         self.secrets.create(name, &login).await
     }

@@ -114,17 +114,19 @@ fn effect(
 ) -> Result<Effect> {
     let (set, clear) = verb.flags();
     let is_of_host = matches!(verb, Verb::DrainHost | Verb::UndrainHost);
-    let ids = match is_of_host {
-        true => disks::on_host(map, target).unwrap_or_default(),
-        false => vec![disk(map, target)?.id],
+    let ids = if is_of_host {
+        disks::on_host(map, target).unwrap_or_default()
+    } else {
+        vec![disk(map, target)?.id]
     };
     // A disk that was written off counts for the target until it is forgotten.
     let leaves = if *verb == Verb::ForgetDisk { flags::DECOMMISSIONED } else { set };
     let FlagChange { mut after, refusal, lost_protection, .. } =
         FlagChange::of(map, policies, &ids, leaves, clear);
-    let mut effect = match is_of_host {
-        true => of_host(&mut after, target, *verb == Verb::DrainHost)?,
-        false => of_disk(map, &after, disk(map, target)?, *verb),
+    let mut effect = if is_of_host {
+        of_host(&mut after, target, *verb == Verb::DrainHost)?
+    } else {
+        of_disk(map, &after, disk(map, target)?, *verb)
     };
     if matches!(verb, Verb::DrainDisk | Verb::RemoveDisk) {
         let disk = disk(map, target)?;
@@ -148,9 +150,10 @@ fn effect(
         if set == 0 || known.contains(&shortage.to_string()) {
             continue;
         }
-        match shortage.prevents_writes {
-            true => effect.warn(&format!("Too few disks would be left: {shortage}.")),
-            false => effect.effects.push(format!("Afterwards: {shortage}.")),
+        if shortage.prevents_writes {
+            effect.warn(&format!("Too few disks would be left: {shortage}."));
+        } else {
+            effect.effects.push(format!("Afterwards: {shortage}."));
         }
     }
     Ok(effect)

@@ -127,9 +127,10 @@ pub(crate) async fn send_file(
             return Ok((StatusCode::RANGE_NOT_SATISFIABLE, headers, refusal).into_response());
         }
     };
-    let (manner, kind) = match inline {
-        true => ("inline", image_type(name).unwrap_or("text/plain; charset=utf-8").to_owned()),
-        false => ("attachment", attachment_type(name, &file)),
+    let (manner, kind) = if inline {
+        ("inline", image_type(name).unwrap_or("text/plain; charset=utf-8").to_owned())
+    } else {
+        ("attachment", attachment_type(name, &file))
     };
     let presentation =
         [(header::CONTENT_TYPE, kind), (header::CONTENT_DISPOSITION, disposition(manner, name))];

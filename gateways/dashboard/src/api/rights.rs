@@ -75,10 +75,12 @@ fn grantee(user: Option<String>, group: Option<String>) -> Result<String> {
 
 async fn grants(caller: Caller, Params(query): Params<GrantsQuery>) -> Result<Json<Value>> {
     let client = &caller.client;
-    let grants = match query.managed {
-        true if caller.who.highest_role() < Role::Admin => Vec::new(),
-        false if caller.who.role() < Role::Admin => client.own_grants().await?,
-        _ => client.grants(None).await?,
+    let grants = if query.managed && caller.who.highest_role() < Role::Admin {
+        Vec::new()
+    } else if !query.managed && caller.who.role() < Role::Admin {
+        client.own_grants().await?
+    } else {
+        client.grants(None).await?
     };
     let grants = DirectoryPaths::new(client).of_grants(grants).await?.into_iter().map(|(grant, is_found)| {
         let group = grant.user.strip_prefix(GROUP_PREFIX);

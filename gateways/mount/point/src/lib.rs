@@ -134,10 +134,12 @@ fn unmount_as_user(mountpoint: &Path, lazy: bool) -> io::Result<()> {
         _ => error,
     })?;
     let said = String::from_utf8_lossy(&helped.stderr);
-    match helped.status.success() {
-        true => Ok(()),
-        false if said.contains("busy") => Err(io::ErrorKind::ResourceBusy.into()),
-        false => Err(io::Error::other(format!("{HELPER}: {}", said.trim()))),
+    if helped.status.success() {
+        Ok(())
+    } else if said.contains("busy") {
+        Err(io::ErrorKind::ResourceBusy.into())
+    } else {
+        Err(io::Error::other(format!("{HELPER}: {}", said.trim())))
     }
 }
 

@@ -43,9 +43,10 @@ impl Mount {
         to: &NameInDir,
     ) -> Result<Answer, Failure> {
         let new = self.writable.shared.directory(to.directory).await?;
-        let old = match from.directory.is_anchor() {
-            true => self.cluster.directory(from.directory)?,
-            false => self.writable.shared.directory(from.directory).await?,
+        let old = if from.directory.is_anchor() {
+            self.cluster.directory(from.directory)?
+        } else {
+            self.writable.shared.directory(from.directory).await?
         };
         if !old.allows_hard_links() || !new.allows_hard_links() {
             return Err(Errno::PERM.into());

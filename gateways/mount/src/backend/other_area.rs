@@ -58,9 +58,10 @@ impl Mount {
             return Err(Errno::NOTDIR.into());
         }
         let mut listing = self.cluster.client.list_inode(inode, ListOptions::default());
-        match listing.next_page().await?.is_none_or(|page| page.is_empty()) {
-            true => Ok(true),
-            false => Err(Errno::NOTEMPTY.into()),
+        if listing.next_page().await?.is_none_or(|page| page.is_empty()) {
+            Ok(true)
+        } else {
+            Err(Errno::NOTEMPTY.into())
         }
     }
 

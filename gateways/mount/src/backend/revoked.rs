@@ -110,12 +110,13 @@ impl Mount {
         inode: InodeId,
         (parent, top): (InodeId, InodeId),
     ) -> Result<bool, ClientError> {
-        let now_in = match inode.is_directory() {
-            true => self.today(inode, &Bytes::new()).await?.map(|seen| seen.parent),
-            false => Upkeep::new(&self.cluster.client)
+        let now_in = if inode.is_directory() {
+            self.today(inode, &Bytes::new()).await?.map(|seen| seen.parent)
+        } else {
+            Upkeep::new(&self.cluster.client)
                 .stored_totals(inode)
                 .await?
-                .map(|report| InodeId(report.counted_in)),
+                .map(|report| InodeId(report.counted_in))
         };
         let mut lineage = Lineage::of(now_in.filter(|&now_in| now_in != parent).unwrap_or_default());
         while let Some(here) = lineage.missing_below(top) {
@@ -138,13 +139,14 @@ impl Mount {
             return Ok(Some(seen.clone()));
         }
         let asked = Instant::now();
-        let found = match name.is_empty() {
-            _ if inode.is_null() => return Ok(None),
-            true => client.stat_inode(inode).await,
-            false if inode.is_directory() => {
-                self.cluster.directory(inode)?.lookup(name).await.map(|found| found.metadata)
-            }
-            false => return Ok(None),
+        let found = if inode.is_null() {
+            return Ok(None);
+        } else if name.is_empty() {
+            client.stat_inode(inode).await
+        } else if inode.is_directory() {
+            self.cluster.directory(inode)?.lookup(name).await.map(|found| found.metadata)
+        } else {
+            return Ok(None);
         };
         let seen = match found {
             Err(error) if is_out_of_reach(&error) => return Ok(None),

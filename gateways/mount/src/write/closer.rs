@@ -84,9 +84,10 @@ impl Closers {
         if question.look == Look::Process && self.lives(question.thread) {
             return Closer::DONE;
         }
-        let seen = match self.is_proc_ours {
-            true => timeout(TIMEOUT, self.ask(question)).await.ok().flatten(),
-            false => Some(Err(io::Error::other("/proc belongs to another pid namespace"))),
+        let seen = if self.is_proc_ours {
+            timeout(TIMEOUT, self.ask(question)).await.ok().flatten()
+        } else {
+            Some(Err(io::Error::other("/proc belongs to another pid namespace")))
         };
         if let Some(Err(error)) = &seen
             && !has_ended(question.thread)

@@ -480,13 +480,12 @@ impl Task {
                 let (closers, opener) = (&self.shared.closers, self.core.opener(handle));
                 let opener = opener.map_or(0, |opener| opener.thread);
                 let question = CloseQuery { thread, opener, file: self.node.0, look };
-                Some(match !self.core.is_changed() && closers.lives(thread) {
+                Some(if !self.core.is_changed() && closers.lives(thread) {
                     // There is nothing to publish. What is found out tells only later closes apart, so this one does not wait for it.
-                    true => {
-                        reply(std::mem::replace(&mut answer, oneshot::channel().0), Ok(()));
-                        closers.look_back(question).await
-                    }
-                    false => closers.look(question).await,
+                    reply(std::mem::replace(&mut answer, oneshot::channel().0), Ok(()));
+                    closers.look_back(question).await
+                } else {
+                    closers.look(question).await
                 })
             }
         };

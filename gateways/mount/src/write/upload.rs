@@ -302,13 +302,15 @@ impl Upload {
                     let is_kept = self.shared.kept.published(&written.writer, &published, own, expected);
                     let inherited = self.inherited(expected).await;
                     let changes = written.given.changes(inherited.as_ref().unwrap_or(&self.given));
-                    let at = match self.complete(published.inode, changes).await {
-                        true => self.shared.changed_at(published.inode).await,
-                        false => published.created_at,
+                    let at = if self.complete(published.inode, changes).await {
+                        self.shared.changed_at(published.inode).await
+                    } else {
+                        published.created_at
                     };
-                    let reader = match is_kept || written.lenders.is_empty() {
-                        true => None,
-                        false => written.writer.reader(&published).await.ok(),
+                    let reader = if is_kept || written.lenders.is_empty() {
+                        None
+                    } else {
+                        written.writer.reader(&published).await.ok()
                     };
                     return Ok(UploadOutcome {
                         reader,

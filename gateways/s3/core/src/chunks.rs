@@ -66,9 +66,10 @@ impl Chunks {
                     let data = input.split_to(left.min(input.len() as u64) as usize);
                     let left = left - data.len() as u64;
                     self.state = if left == 0 { State::EndOfData } else { State::Data(left) };
-                    match self.is_signed {
-                        true => self.signed.extend_from_slice(&data),
-                        false => output.extend([format!("{:x}\r\n", data.len()).into(), data, END.into()]),
+                    if self.is_signed {
+                        self.signed.extend_from_slice(&data);
+                    } else {
+                        output.extend([format!("{:x}\r\n", data.len()).into(), data, END.into()]);
                     }
                 }
                 State::Size | State::EndOfData => {

@@ -122,9 +122,10 @@ impl Bucket {
         for (prefix, words) in actual.changes_to(&wanted) {
             let (names, _) = key::split(&prefix).s3()?;
             progress.paths.push(names.clone());
-            let directory = match words.iter().any(|(_, ns)| ns.is_some()) {
-                true => Some(self.make_directories(&names, None).await?.inode()),
-                false => self.directory(&names).await?.map(|found| found.inode),
+            let directory = if words.iter().any(|(_, ns)| ns.is_some()) {
+                Some(self.make_directories(&names, None).await?.inode())
+            } else {
+                self.directory(&names).await?.map(|found| found.inode)
             };
             let Some(directory) = directory else { continue };
             let former =
@@ -139,9 +140,10 @@ impl Bucket {
             progress.changed.push((uploads, vec![(Lifetime::Expire, actual.uploads_ns)]));
             self.set_words(uploads, &[(Lifetime::Expire, wanted.uploads_ns)]).await?;
         }
-        let changes = match rules.rules.is_empty() {
-            true => AttributeChanges { remove_xattrs: vec![NOTE.into()], ..AttributeChanges::default() },
-            false => AttributeChanges { set_xattrs: vec![rules.to_xattr()], ..AttributeChanges::default() },
+        let changes = if rules.rules.is_empty() {
+            AttributeChanges { remove_xattrs: vec![NOTE.into()], ..AttributeChanges::default() }
+        } else {
+            AttributeChanges { set_xattrs: vec![rules.to_xattr()], ..AttributeChanges::default() }
         };
         match self.caller.client.set_attributes_inode(top.inode, changes).await {
             Err(error) if error.refusal() == Some(Refusal::NoAttribute) => Ok(()),

@@ -40,13 +40,14 @@ async fn source(call: &Call, source: &CopySource) -> S3Result<(Found, Option<Str
     };
     let id = bucket.shown_id(&found);
     let object = &found.object;
-    match call
+    if call
         .conditions("x-amz-copy-source-")
         .is_modified(&object.record.etag, seconds(object.modified()))
         .s3()?
     {
-        true => Ok((found, id)),
-        false => Err(s3_error!(PreconditionFailed, "the source has not changed")),
+        Ok((found, id))
+    } else {
+        Err(s3_error!(PreconditionFailed, "the source has not changed"))
     }
 }
 
@@ -113,9 +114,10 @@ async fn properties(
         record.version = record::Version::default();
         xattrs = record::user_xattrs(metadata).s3()?;
     }
-    match replaces(call, "x-amz-tagging-directive")? {
-        true => xattrs.extend(tags::in_header(call)?),
-        false => xattrs.extend(kept(|name| name == TAGS.as_bytes())),
+    if replaces(call, "x-amz-tagging-directive")? {
+        xattrs.extend(tags::in_header(call)?);
+    } else {
+        xattrs.extend(kept(|name| name == TAGS.as_bytes()));
     }
     if let Some(algorithm) = algorithm.filter(|algorithm| *algorithm != object.sum().0) {
         record.sum = read_sums(call, reader, 0..object.metadata.size, Some(algorithm)).await?.sum;

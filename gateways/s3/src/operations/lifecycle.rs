@@ -45,9 +45,10 @@ pub async fn get(
 ) -> S3Result<GetBucketLifecycleConfigurationOutput> {
     let bucket = call.bucket(&input.bucket).await?;
     let _turn = call.turn_to_list().await?;
-    let shown = match bucket.is_past() {
-        true => Configuration::default(),
-        false => bucket.lifecycle().await.map(|(noted, policies)| noted.showing(&policies))?,
+    let shown = if bucket.is_past() {
+        Configuration::default()
+    } else {
+        bucket.lifecycle().await.map(|(noted, policies)| noted.showing(&policies))?
     };
     if shown.rules.is_empty() {
         return Err(s3_error!(NoSuchLifecycleConfiguration, "the bucket has no lifecycle rules"));

@@ -292,9 +292,10 @@ pub async fn get_legal_hold(
     input: GetObjectLegalHoldInput,
 ) -> S3Result<GetObjectLegalHoldOutput> {
     let found = Lockable::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
-    let status = match found.version.state().has_legal_hold {
-        true => ObjectLockLegalHoldStatus::ON,
-        false => ObjectLockLegalHoldStatus::OFF,
+    let status = if found.version.state().has_legal_hold {
+        ObjectLockLegalHoldStatus::ON
+    } else {
+        ObjectLockLegalHoldStatus::OFF
     };
     let status = Some(ObjectLockLegalHoldStatus::from_static(status));
     Ok(GetObjectLegalHoldOutput { legal_hold: Some(ObjectLockLegalHold { status }) })

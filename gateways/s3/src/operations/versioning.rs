@@ -12,9 +12,12 @@ use crate::error::InS3 as _;
 
 pub async fn get(call: &mut Call, input: GetBucketVersioningInput) -> S3Result<GetBucketVersioningOutput> {
     let bucket = call.bucket(&input.bucket).await?;
-    let status = bucket.versioned(&bucket.top().await?).map(|versioned| match versioned.versioning.is_on() {
-        true => BucketVersioningStatus::from_static(BucketVersioningStatus::ENABLED),
-        false => BucketVersioningStatus::from_static(BucketVersioningStatus::SUSPENDED),
+    let status = bucket.versioned(&bucket.top().await?).map(|versioned| {
+        if versioned.versioning.is_on() {
+            BucketVersioningStatus::from_static(BucketVersioningStatus::ENABLED)
+        } else {
+            BucketVersioningStatus::from_static(BucketVersioningStatus::SUSPENDED)
+        }
     });
     Ok(GetBucketVersioningOutput { status, mfa_delete: None })
 }

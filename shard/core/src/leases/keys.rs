@@ -48,9 +48,10 @@ pub(crate) fn remove(context: &mut Context<'_, '_>, op: &pb::RemoveKey) -> Answe
 pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListKeys) -> Result<pb::ListKeysReply, Stop> {
     let version = version(shard, view, op.directory, &op.name)?;
     let key = |name: &[u8]| schema::named_key(InodeId(op.directory), name);
-    let (from, to) = match op.name.is_empty() {
-        true => (after(&key(&op.after_name)), prefix_end(&key(&[]))),
-        false => (key(&op.name), after(&key(&op.name))),
+    let (from, to) = if op.name.is_empty() {
+        (after(&key(&op.after_name)), prefix_end(&key(&[])))
+    } else {
+        (key(&op.name), after(&key(&op.name)))
     };
     let rows = view.page(&from, &to, PAGE_KEYS + 1)?;
     let mut reply = pb::ListKeysReply { keys: Vec::new(), more: rows.len() > PAGE_KEYS, version };

@@ -24,9 +24,10 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answ
         return Err(ShardError::Malformed.with("a version of the future").into());
     }
     let revives = !op.revive_as.is_empty();
-    let (directory, mut row) = match revives {
-        true => context.directory(op.directory)?,
-        false => context.directory_of_versions(op.directory)?,
+    let (directory, mut row) = if revives {
+        context.directory(op.directory)?
+    } else {
+        context.directory_of_versions(op.directory)?
     };
     let mut dropped = op.dropped.as_ref().map(|entry| context.version(directory, entry)).transpose()?;
     let is_implied_marker = op.part.is_some_and(pb::Interval::is_empty);
@@ -55,9 +56,10 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::DropVersion) -> Answ
     if row.visit == 0 || row.visit > context.time.0 {
         context.plan_visit(directory, &mut row, context.time)?;
     }
-    match revives || freed.is_some() {
-        true => context.touch(directory, row)?,
-        false => context.put(schema::directory_key(directory), &row)?,
+    if revives || freed.is_some() {
+        context.touch(directory, row)?;
+    } else {
+        context.put(schema::directory_key(directory), &row)?;
     }
     done()
 }

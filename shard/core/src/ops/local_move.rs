@@ -37,8 +37,9 @@ pub(crate) fn movable(id: u64) -> Result<InodeId, pb::Error> {
 
 /// Within one directory there are other operations, which write its row once.
 pub(crate) fn different(directory: u64, other: u64) -> Result<(), pb::Error> {
-    match directory == other {
-        true => Err(ShardError::Malformed.with("both names are in one directory")),
-        false => Ok(()),
+    if directory == other {
+        Err(ShardError::Malformed.with("both names are in one directory"))
+    } else {
+        Ok(())
     }
 }

@@ -42,9 +42,10 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Purge) -> Answer {
 /// GC-12. The client has checked this, but a program may have opened the file since, and clients up to 0.3.0 do not check.
 fn check_unused(context: &Context<'_, '_>, file: InodeId) -> Result<(), Stop> {
     let row: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(file))?;
-    match row.is_some_and(|row| hold_files::in_use_until(&row.uses) > context.time.0) {
-        true => Err(removal::still_needed("a program has it open").into()),
-        false => Ok(()),
+    if row.is_some_and(|row| hold_files::in_use_until(&row.uses) > context.time.0) {
+        Err(removal::still_needed("a program has it open").into())
+    } else {
+        Ok(())
     }
 }
 

@@ -79,9 +79,10 @@ fn remove(
         context.tx.delete(schema::unpropagated_key(file))?;
     }
     context.forget_attributes(file)?;
-    match left {
-        true => context.count_file(file, -1)?,
-        false => spans.into_iter().try_for_each(|(key, _)| context.tx.delete(key))?,
+    if left {
+        context.count_file(file, -1)?;
+    } else {
+        spans.into_iter().try_for_each(|(key, _)| context.tx.delete(key))?;
     }
     let (size, crc) = pieces::own_sums(&row);
     context.purged.files += 1;
@@ -98,9 +99,10 @@ fn remove(
         ..Default::default()
     };
     let lenders = context.stop_borrowing(file, &mut eden)?;
-    match left || garbage::is_listed_in(&eden) {
-        true => context.put_expired(file, eden)?,
-        false => context.count_gone(file),
+    if left || garbage::is_listed_in(&eden) {
+        context.put_expired(file, eden)?;
+    } else {
+        context.count_gone(file);
     }
     Ok(lenders)
 }

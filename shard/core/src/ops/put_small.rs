@@ -63,9 +63,10 @@ fn check_contents(op: &pb::PutSmall) -> Result<InodeType, pb::Error> {
     }
     if op.special_file != 0 {
         let is_known = SpecialFile::from_number(op.special_file).is_some();
-        return match is_known && !op.symlink && op.bytes.is_empty() {
-            true => Ok(InodeType::File),
-            false => Err(ShardError::Malformed.with("a special file of an unknown type, or with contents")),
+        return if is_known && !op.symlink && op.bytes.is_empty() {
+            Ok(InodeType::File)
+        } else {
+            Err(ShardError::Malformed.with("a special file of an unknown type, or with contents"))
         };
     }
     if !op.symlink {

@@ -9,9 +9,10 @@ use crate::publish::expect;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Unlink) -> Answer {
     // Writers keep unfinished contents under other names of an anchor.
-    let (directory, row) = match op.name == ANCHORED {
-        true => context.directory(op.directory)?,
-        false => context.directory_or_anchor(op.directory)?,
+    let (directory, row) = if op.name == ANCHORED {
+        context.directory(op.directory)?
+    } else {
+        context.directory_or_anchor(op.directory)?
     };
     let mut edge = context.free_edge(directory, &op.name, TransactionId(0))?;
     expect(op.expected, Some(&edge), &op.name)?;

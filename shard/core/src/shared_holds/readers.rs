@@ -74,9 +74,10 @@ impl Pauses {
             self.until.retain(|_, until| *until > now);
             self.pruned_at = now;
         }
-        let until = match self.until.len() < PAUSES_MAX || self.until.contains_key(&directory) {
-            true => self.until.entry(directory).or_default(),
-            false => &mut self.all_until,
+        let until = if self.until.len() < PAUSES_MAX || self.until.contains_key(&directory) {
+            self.until.entry(directory).or_default()
+        } else {
+            &mut self.all_until
         };
         *until = (*until).max(now + pause);
     }

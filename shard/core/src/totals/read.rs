@@ -25,9 +25,10 @@ pub fn report<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<Option<Tota
     }
     let Some(row) = schema::get::<pb::FileRow, _>(view, &schema::file_key(inode))? else { return Ok(None) };
     let mark: pb::ChangedRow = schema::get(view, &schema::unpropagated_key(inode))?.unwrap_or_default();
-    let totals = match inode.is_link() {
-        true => of_link(view, inode, InodeId(row.anchor))?,
-        false => Totals::of(inode, row.size),
+    let totals = if inode.is_link() {
+        of_link(view, inode, InodeId(row.anchor))?
+    } else {
+        Totals::of(inode, row.size)
     };
     Ok(Some(TotalsReport {
         inode: inode.0,

@@ -551,9 +551,10 @@ pub fn janitor_ops() -> impl Strategy<Value = Op> {
 
 fn reads() -> impl Strategy<Value = Read> {
     prop_oneof![
-        (ids(), times(), any::<bool>()).prop_map(|(id, time, in_writing)| match in_writing {
-            true => Read::StatEden(pb::StatEden { file: id, cookie: time }),
-            false => Read::Stat(pb::Stat { inode: id, at: time }),
+        (ids(), times(), any::<bool>()).prop_map(|(id, time, in_writing)| if in_writing {
+            Read::StatEden(pb::StatEden { file: id, cookie: time })
+        } else {
+            Read::Stat(pb::Stat { inode: id, at: time })
         }),
         (ids(), times(), numbers(), any::<bool>()).prop_map(|(file, offset, limit, in_writing)| {
             Read::GetSpans(pb::GetSpans { file, offset, limit, in_writing, knows_pieces: false })

@@ -49,10 +49,11 @@ fn none_on_disks(backups: &Backups) -> Option<Finding> {
     let advice = format!(
         "check that a janitor of this version runs, and that the disks have room. `{STATUS}` shows each place"
     );
-    let finding = match backups.is_overdue {
-        true => Finding::critical(Kind::BackupOverdue, State::Degraded, text, advice)
-            .with_next("blocks that the last backup needs may be erased; balancing and restriping wait"),
-        false => Finding::degraded(Kind::BackupLate, text, advice).with_next(RETRIES),
+    let finding = if backups.is_overdue {
+        Finding::critical(Kind::BackupOverdue, State::Degraded, text, advice)
+            .with_next("blocks that the last backup needs may be erased; balancing and restriping wait")
+    } else {
+        Finding::degraded(Kind::BackupLate, text, advice).with_next(RETRIES)
     };
     Some(finding.with_title(title).with_command(STATUS))
 }
@@ -111,12 +112,11 @@ fn bucket(place: &Place) -> Option<Finding> {
         Finding::degraded(Kind::BackupLate, text, advice).with_title(title)
     } else if place.complete_at.is_unset() {
         let title = format!("{path} cannot restore all files yet");
-        match is_failing {
-            true => Finding::degraded(Kind::BackupIncomplete, format!("{title}: {}", place.problem), advice),
-            false => {
-                let text = format!("{title}: the first copy of their contents has not finished");
-                Finding::new(Kind::BackupIncomplete, Severity::Note, text, advice)
-            }
+        if is_failing {
+            Finding::degraded(Kind::BackupIncomplete, format!("{title}: {}", place.problem), advice)
+        } else {
+            let text = format!("{title}: the first copy of their contents has not finished");
+            Finding::new(Kind::BackupIncomplete, Severity::Note, text, advice)
         }
         .with_title(title)
     } else if place.contents_age.is_some_and(|age| age >= OVERDUE_AFTER) {

@@ -169,9 +169,10 @@ fn failing_writes(disks: &[&BlockServiceInfo]) -> Finding {
 fn unverified(disks: &[&BlockServiceInfo]) -> Finding {
     let went_back =
         |info: &&BlockServiceInfo| info.scrub.is_some_and(|scrub| scrub.reason() == ScrubReason::WentBack);
-    let state = match disks.iter().any(went_back) {
-        true => "older than the cluster remembers or missing segment files, and may lack blocks",
-        false => "damaged in more places than are recorded",
+    let state = if disks.iter().any(went_back) {
+        "older than the cluster remembers or missing segment files, and may lack blocks"
+    } else {
+        "damaged in more places than are recorded"
     };
     let command = "eggsctl scrub";
     let advice = format!(

@@ -82,9 +82,10 @@ fn too_wide(map: &pb::ClusterMapReply, hardware: &Hardware) -> Option<Finding> {
 
 /// The loss that files would not survive with `lower`, although they do with `higher`.
 fn shortfall(lower: Protection, higher: Protection) -> String {
-    match lower.parity < higher.parity {
-        true => count(higher.parity.into(), "drive", "drives"),
-        false => "a host".to_owned(),
+    if lower.parity < higher.parity {
+        count(higher.parity.into(), "drive", "drives")
+    } else {
+        "a host".to_owned()
     }
 }
 

@@ -151,9 +151,10 @@ fn quorum_lost(groups: &[GroupId], missing: Missing<'_>) -> Finding {
 
 fn no_leader(groups: &[GroupId]) -> Finding {
     let shards = groups.iter().filter(|group| group.shard().is_some()).count();
-    let text = match shards == usize::from(SHARDS) {
-        true => "no shard has a live leader".to_owned(),
-        false => format!("no live leader: {}", name_groups(groups)),
+    let text = if shards == usize::from(SHARDS) {
+        "no shard has a live leader".to_owned()
+    } else {
+        format!("no live leader: {}", name_groups(groups))
     };
     let advice = "a group elects a leader in seconds if more than half of its replicas reach each other";
     Finding::critical(Kind::NoLeader, worst(groups), text, advice)
@@ -161,9 +162,10 @@ fn no_leader(groups: &[GroupId]) -> Finding {
 
 fn under_replicated(map: &pb::ClusterMapReply, groups: &[GroupId], missing: Missing<'_>) -> Finding {
     let groups = name_groups(groups);
-    let text = match missing == Missing::default() {
-        true => format!("under-replicated: {groups} with fewer than {} replicas", map.replicas),
-        false => format!("under-replicated: {groups}, without {}", missing.text()),
+    let text = if missing == Missing::default() {
+        format!("under-replicated: {groups} with fewer than {} replicas", map.replicas)
+    } else {
+        format!("under-replicated: {groups}, without {}", missing.text())
     };
     let advice = format!("do not stop another host: each group needs {} hosts that are up", map.replicas);
     Finding::degraded(Kind::UnderReplicated, text, advice).on_hosts(missing.hosts)
@@ -184,9 +186,10 @@ fn single_replica(map: &pb::ClusterMapReply) -> Option<Finding> {
         let shares_device = place.device == 0 || map.stores.iter().any(|store| store.device == place.device);
         place.contents_age.is_some() || !place.is_bucket && place.age.is_some() && !shares_device
     };
-    let loss = match Backups::of(map).is_some_and(|backups| backups.places.iter().any(is_apart)) {
-        true => "stops the cluster until `eggsctl restore`, and loses the changes since the last backup",
-        false => "loses every file",
+    let loss = if Backups::of(map).is_some_and(|backups| backups.places.iter().any(is_apart)) {
+        "stops the cluster until `eggsctl restore`, and loses the changes since the last backup"
+    } else {
+        "loses every file"
     };
     let text = format!("there is only one copy: losing its disk {loss}");
     let title = format!("names and directories have only one copy: losing their disk {loss}");

@@ -64,9 +64,10 @@ fn data_lost(map: &pb::ClusterMapReply) -> Option<Finding> {
 
 fn no_redundancy(map: &pb::ClusterMapReply) -> Option<Finding> {
     let files = repairs::at_risk(map)?;
-    let help = match map.block_services.iter().any(is_away) {
-        true => "bring back the disks that are down",
-        false => "they are repaired first, and `eggsctl repairs --watch` shows the progress",
+    let help = if map.block_services.iter().any(is_away) {
+        "bring back the disks that are down"
+    } else {
+        "they are repaired first, and `eggsctl repairs --watch` shows the progress"
     };
     let text = format!("{files}: do not take any more disks offline; {help}");
     let advice =

@@ -88,9 +88,10 @@ fn a_host_whose_heartbeats_are_passed_on_now_and_then_is_in_no_cut() {
     let (address, host) = ("d:1".to_owned(), "d".to_owned());
     let beat = Op::RegisterBlockServices(pb::RegisterBlockServices { address, host, ..Default::default() });
     for is_passed_on in [true, true, false].repeat(4) {
-        match is_passed_on {
-            true => registry.health.passed_on(&beat, Time(registry.now)),
-            false => registry.health.came_directly(&beat),
+        if is_passed_on {
+            registry.health.passed_on(&beat, Time(registry.now));
+        } else {
+            registry.health.came_directly(&beat);
         }
         assert!(registry.cuts_during(1, &[], &[]).is_empty());
     }

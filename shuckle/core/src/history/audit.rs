@@ -94,10 +94,12 @@ pub(crate) fn note(view: &dyn Table, op: &pb::NoteChange) -> Result<Step, Stop> 
 
 /// The ring of an entry, and the level that has it.
 fn ring_of(entry: &pb::AuditEntry) -> (&'static Ring, u32) {
-    match entry.is_by_grant {
-        true if !entry.reported && entry.operation.ends_with("_share_link") => (&OF_LINKS, LEVEL_DRIVES),
-        true => (&OF_GRANTS, LEVEL_NEEDS),
-        false => (&ENTRIES, LEVEL_HISTORY),
+    if !entry.is_by_grant {
+        (&ENTRIES, LEVEL_HISTORY)
+    } else if !entry.reported && entry.operation.ends_with("_share_link") {
+        (&OF_LINKS, LEVEL_DRIVES)
+    } else {
+        (&OF_GRANTS, LEVEL_NEEDS)
     }
 }
 
@@ -173,9 +175,10 @@ fn first_number_from(view: &dyn Table, ring: &Ring, id: u64) -> Result<u64, Tabl
     while !numbers.is_empty() {
         let middle = numbers.start.midpoint(numbers.end);
         let (rows, _) = ring.page::<pb::AuditEntry>(view, middle + 1, 1)?;
-        match rows.first().is_some_and(|row| row.id >= id) {
-            true => numbers.end = middle,
-            false => numbers.start = middle + 1,
+        if rows.first().is_some_and(|row| row.id >= id) {
+            numbers.end = middle;
+        } else {
+            numbers.start = middle + 1;
         }
     }
     Ok(numbers.start)

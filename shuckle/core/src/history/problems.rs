@@ -63,9 +63,10 @@ impl Found {
         }
         for (host, disks) in silent {
             // Findings about hosts come before those about disks.
-            let text = match self.0.contains_key(&(name(Kind::HostDown), host.to_owned(), 0)) {
-                true => String::new(),
-                false => format!("host {host} has {} down", count(disks, "disk", "disks")),
+            let text = if self.0.contains_key(&(name(Kind::HostDown), host.to_owned(), 0)) {
+                String::new()
+            } else {
+                format!("host {host} has {} down", count(disks, "disk", "disks"))
             };
             self.add(name(kind), (host, 0), Warning, &text);
         }

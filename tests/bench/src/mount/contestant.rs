@@ -102,10 +102,7 @@ impl Contestant {
     }
 
     fn guarded<T>(&self, time: Duration, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        match self.is_on_this_host() {
-            true => guarded(Path::new(&self.root), time + PATIENCE, work),
-            false => work(),
-        }
+        if self.is_on_this_host() { guarded(Path::new(&self.root), time + PATIENCE, work) } else { work() }
     }
 }
 

@@ -159,18 +159,20 @@ impl Worker {
             }
             16..26 if there(self, &file) => {
                 let to = self.key('f');
-                match to == file {
-                    true => Step::Stat(file),
-                    false if weight % 3 == 0 && there(self, &to) => Step::Exchange(file, to),
-                    false => Step::Rename(file, to),
+                if to == file {
+                    Step::Stat(file)
+                } else if weight % 3 == 0 && there(self, &to) {
+                    Step::Exchange(file, to)
+                } else {
+                    Step::Rename(file, to)
                 }
             }
             26..30 if there(self, &folder) => {
                 let to = self.key('d');
-                match there(self, &to) {
-                    true if to == folder => Step::Stat(to),
-                    true => Step::Exchange(folder, to),
-                    false => Step::Rename(folder, to),
+                if there(self, &to) {
+                    if to == folder { Step::Stat(to) } else { Step::Exchange(folder, to) }
+                } else {
+                    Step::Rename(folder, to)
                 }
             }
             30..36 if there(self, &file) => Step::Unlink(file),

@@ -85,10 +85,11 @@ fn client_is_cut(world: &mut World, group: GroupId) -> Result<(), Violation> {
         })?;
         known = calls.port.leaders(|leaders| leaders.clone());
     }
-    match world.passed_for.contains(&client) {
-        true => Err(Check::Cuts
-            .violated(format!("a client reaches host{machine} again, and its requests are still passed on"))),
-        false => Ok(()),
+    if world.passed_for.contains(&client) {
+        Err(Check::Cuts
+            .violated(format!("a client reaches host{machine} again, and its requests are still passed on")))
+    } else {
+        Ok(())
     }
 }
 

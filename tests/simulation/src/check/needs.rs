@@ -68,9 +68,10 @@ impl Promise {
         if version != self.file.0 || found.mode != self.mode || found.later {
             return Err(FileError::Wrong(format!("it had mode {}, and is {found:?}", self.mode)));
         }
-        match calls.read_file(self.file, found.size, until).await? == self.contents {
-            true => Ok(()),
-            false => Err(FileError::Wrong("it has other contents".to_owned())),
+        if calls.read_file(self.file, found.size, until).await? == self.contents {
+            Ok(())
+        } else {
+            Err(FileError::Wrong("it has other contents".to_owned()))
         }
     }
 }

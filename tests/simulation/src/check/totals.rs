@@ -78,9 +78,10 @@ impl Rows {
     fn recount(&self, world: &World, directory: InodeId, wrong: &mut Vec<String>) -> (Sums, bool) {
         let (mut sums, mut is_unpropagated) = ([0; 6], self.unpropagated.contains(&directory));
         for &(target, is_dead) in self.owned.get(&directory).into_iter().flatten() {
-            let (mut below, is_below_unpropagated) = match target.is_directory() {
-                true => self.recount(world, target, wrong),
-                false => (self.of_file(target, is_dead), self.unpropagated.contains(&target)),
+            let (mut below, is_below_unpropagated) = if target.is_directory() {
+                self.recount(world, target, wrong)
+            } else {
+                (self.of_file(target, is_dead), self.unpropagated.contains(&target))
             };
             below[2] += u64::from(target.is_directory() && !is_dead);
             sums = std::array::from_fn(|at| sums[at] + below[at]);

@@ -154,9 +154,10 @@ impl Workload {
 
     pub(super) async fn unlink(&self) {
         let edge = self.used_edge();
-        let expected = match self.port().chance(50) {
-            true => self.find(&edge).await.filter(|target| !target.is_directory()),
-            false => None,
+        let expected = if self.port().chance(50) {
+            self.find(&edge).await.filter(|target| !target.is_directory())
+        } else {
+            None
         };
         self.unlink_edge(&edge, expected).await;
     }

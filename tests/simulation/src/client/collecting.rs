@@ -139,16 +139,17 @@ impl Collector {
         let mut directories = BTreeSet::new();
         let mut attribute_shards = BTreeSet::new();
         for shard in self.client.calls.port.cluster.shards() {
-            let op = match all {
-                true => Read::ListPolicies(pb::ListPolicies { after_directory: 0, with_dead: true }),
+            let op = if all {
+                Read::ListPolicies(pb::ListPolicies { after_directory: 0, with_dead: true })
+            } else {
                 // It asks as the one of three janitors that has this shard.
-                false => Read::ListDue(pb::ListDue {
+                Read::ListDue(pb::ListDue {
                     until: due_until,
                     limit: PAGE,
                     share_index: u32::from(shard.0) % 3,
                     share_count: 3,
                     ..pb::ListDue::default()
-                }),
+                })
             };
             match self.client.calls.read(shard, op, until).await? {
                 Ok(ShardAnswer::ListDue(reply)) => {
@@ -303,9 +304,10 @@ impl Collector {
                 continue;
             }
             let (id, claim) = self.note(look, &entry, version.file.map(|file| file.uid));
-            match takes_transaction(look.directory, &entry, look.round.level) {
-                true => self.remove_inode(look, id, claim, entry).await?,
-                false => here.push((id, claim, entry)),
+            if takes_transaction(look.directory, &entry, look.round.level) {
+                self.remove_inode(look, id, claim, entry).await?;
+            } else {
+                here.push((id, claim, entry));
             }
         }
         let steps = here.chunks(look.round.effort.step_entries() / SHORTER);

@@ -93,9 +93,10 @@ impl Workload {
                     let (edge, target) = (Edge { directory: parent, name: name.clone() }, InodeId(inode));
                     self.heard_of(target);
                     // The lower ones came into those above before, which nobody could see.
-                    claims.push(match claims.is_empty() {
-                        true => Claim::Born { edge, target: Some(target), at },
-                        false => Claim::Saw { edge, expect: Expect::Is(target), at },
+                    claims.push(if claims.is_empty() {
+                        Claim::Born { edge, target: Some(target), at }
+                    } else {
+                        Claim::Saw { edge, expect: Expect::Is(target), at }
                     });
                     parent = target;
                 }

@@ -376,16 +376,13 @@ impl Session<'_> {
         if has_links && size.is_multiple_of(2) && !self.told().contains_key(&new_name) {
             return self.link_and_unlink(name, new_name, size).await;
         }
-        let op = match name == new_name {
-            true => {
-                Op::Unlink(pb::Unlink { directory, name: name.clone(), expected: 0, ..Default::default() })
-            }
-            false => {
-                let old_name = name.clone();
-                let new_name = new_name.clone();
-                let replace = pb::Replace::File.into();
-                Op::Rename(pb::Rename { directory, old_name, new_name, replace })
-            }
+        let op = if name == new_name {
+            Op::Unlink(pb::Unlink { directory, name: name.clone(), expected: 0, ..Default::default() })
+        } else {
+            let old_name = name.clone();
+            let new_name = new_name.clone();
+            let replace = pb::Replace::File.into();
+            Op::Rename(pb::Rename { directory, old_name, new_name, replace })
         };
         self.write(op, &Urgency::Usual).await?;
         self.changed(|names| {

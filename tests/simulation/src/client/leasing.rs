@@ -261,15 +261,10 @@ impl Workload {
         }
         self.port().sleep(self.port().below(300) as u64 * MILLISECOND).await;
         let (expected, lifetime_ms) = (Some(found), if self.port().chance(30) { LIFETIME_MS } else { 0 });
-        let op = match self.port().chance(25) {
-            true => Op::RemoveKey(pb::RemoveKey { directory, name, expected }),
-            false => Op::PutKey(pb::PutKey {
-                directory,
-                name,
-                value: id.to_string().into(),
-                expected,
-                lifetime_ms,
-            }),
+        let op = if self.port().chance(25) {
+            Op::RemoveKey(pb::RemoveKey { directory, name, expected })
+        } else {
+            Op::PutKey(pb::PutKey { directory, name, value: id.to_string().into(), expected, lifetime_ms })
         };
         let number = self.write_to(shard, op).await.filter(|written| refusal(written).is_none())?.time;
         let witness = &mut *self.common.leases.borrow_mut();

@@ -204,18 +204,20 @@ impl World {
         if self.ends.iter().any(|&end| end > latest && pins.iter().all(|pin| pin.locked_until != end.0)) {
             return Err("a lock has ended early".to_owned());
         }
-        match self.leader().lock_date(instant).unwrap_or(instant) > latest {
-            true => Err("object locks would end early".to_owned()),
-            false => Ok(()),
+        if self.leader().lock_date(instant).unwrap_or(instant) > latest {
+            Err("object locks would end early".to_owned())
+        } else {
+            Ok(())
         }
     }
 
     fn check(&mut self) -> Result<(), String> {
         self.check_locks()?;
         let latest = time(self.now).saturating_add(TOLERANCE);
-        match self.leader().date() > latest && !Destruction::Collection.waits(&self.map()) {
-            true => Err("the collector runs by a wrong date".to_owned()),
-            false => Ok(()),
+        if self.leader().date() > latest && !Destruction::Collection.waits(&self.map()) {
+            Err("the collector runs by a wrong date".to_owned())
+        } else {
+            Ok(())
         }
     }
 
@@ -225,9 +227,10 @@ impl World {
         let is_off = |host: &mut Host| {
             Duration::from_nanos(calendar.date(host.clock.now()).0.abs_diff(now.0)) > TOLERANCE
         };
-        match self.hosts.iter_mut().any(is_off) || map.collection_paused {
-            true => Err(format!("not well after the correction: {:?}", doubt::all(&map))),
-            false => Ok(()),
+        if self.hosts.iter_mut().any(is_off) || map.collection_paused {
+            Err(format!("not well after the correction: {:?}", doubt::all(&map)))
+        } else {
+            Ok(())
         }
     }
 }

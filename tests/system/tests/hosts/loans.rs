@@ -72,9 +72,10 @@ impl Cluster {
             let options = CreateOptions { replace: Replace::File, ..CreateOptions::default() };
             let mut writer = self.client.create(to, &options).await.unwrap();
             writer.write_range(&source, 0..offset as u64, &mut |_| {}).await.unwrap();
-            match new.iter().all(|&byte| byte == 0) {
-                true => writer.write_zeros(new.len() as u64).await.unwrap(),
-                false => writer.write(new).await.unwrap(),
+            if new.iter().all(|&byte| byte == 0) {
+                writer.write_zeros(new.len() as u64).await.unwrap();
+            } else {
+                writer.write(new).await.unwrap();
             }
             writer.write_range(&source, end as u64..contents.len() as u64, &mut |_| {}).await.unwrap();
             writer.finish().await.unwrap();

@@ -87,9 +87,10 @@ fn share(text: &str) -> Result<f64, String> {
 
 fn default_scratch() -> PathBuf {
     let is_named = std::env::var_os("TMPDIR").is_some_and(|path| !path.is_empty());
-    match is_named || !Path::new(LARGE_TEMPORARY).is_dir() {
-        true => std::env::temp_dir(),
-        false => PathBuf::from(LARGE_TEMPORARY),
+    if is_named || !Path::new(LARGE_TEMPORARY).is_dir() {
+        std::env::temp_dir()
+    } else {
+        PathBuf::from(LARGE_TEMPORARY)
     }
 }
 

@@ -101,9 +101,10 @@ impl Drain {
             };
             return format!("{host}: back in use; it gradually gets its share of replicas{disks}");
         }
-        let state = match left.is_empty() {
-            true => "drained: no replica and no leader is left on it".to_owned(),
-            false => format!("draining: {left}"),
+        let state = if left.is_empty() {
+            "drained: no replica and no leader is left on it".to_owned()
+        } else {
+            format!("draining: {left}")
         };
         let disks = match disks {
             0 => "no disks are known to be on it".to_owned(),

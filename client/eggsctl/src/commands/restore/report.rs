@@ -164,12 +164,13 @@ fn readability(plan: &Plan) -> String {
 
 fn users(plan: &Plan) -> String {
     let names = plan.contents.users.iter().map(|user| user.name.as_str()).collect::<Vec<_>>();
-    match names.is_empty() {
-        true => "none".to_owned(),
-        false => format!(
+    if names.is_empty() {
+        "none".to_owned()
+    } else {
+        format!(
             "{}; users, logins, keys and links that were revoked after the backup are back",
             names.join(", ")
-        ),
+        )
     }
 }
 
@@ -195,9 +196,10 @@ fn secret(plan: &Plan) -> String {
 /// `None` if the old cluster had one, too.
 fn replicas(plan: &Plan) -> Option<String> {
     let old = plan.contents.replicas;
-    let way = match is_packaged(plan) {
-        true => format!("when the other hosts have joined, run `eggsctl shard set-replicas {old}`"),
-        false => "`eggsctl up` runs a restored cluster as one host, without --replicas".to_owned(),
+    let way = if is_packaged(plan) {
+        format!("when the other hosts have joined, run `eggsctl shard set-replicas {old}`")
+    } else {
+        "`eggsctl up` runs a restored cluster as one host, without --replicas".to_owned()
     };
     (old > 1 && !plan.is_read_only).then(|| format!("1, where the old cluster had {old}; {way}"))
 }
@@ -210,11 +212,10 @@ fn is_packaged(plan: &Plan) -> bool {
 fn changes(plan: &Plan) -> Vec<String> {
     let disks = (!plan.disks.is_empty()).then(|| count(plan.disks.len() as u64, "disk", "disks"));
     let taken = disks.into_iter().chain(plan.buckets.iter().cloned()).collect::<Vec<_>>().join(" and ");
-    let mut changes = vec![match plan.is_read_only {
-        true => format!("only read {taken}; files that the old cluster erases from now on become unreadable"),
-        false => format!(
-            "take over {taken}, which the old cluster can never use again; for a trial, use --read-only"
-        ),
+    let mut changes = vec![if plan.is_read_only {
+        format!("only read {taken}; files that the old cluster erases from now on become unreadable")
+    } else {
+        format!("take over {taken}, which the old cluster can never use again; for a trial, use --read-only")
     }];
     if !plan.old_stores.is_empty() {
         let stores = plan.old_stores.iter().map(|store| store.display().to_string()).collect::<Vec<_>>();
@@ -311,9 +312,10 @@ fn start(plan: &Plan, cloud: &eggs_cloud::Settings) -> (String, &'static str) {
             "as root, with a --disk for each new disk: start its services here; other hosts then come by `eggsctl host join`",
         );
     }
-    let flags = match plan.buckets.is_empty() || *cloud == eggs_cloud::Settings::default() {
-        true => String::new(),
-        false => format!(" {}", cloud.to_flags().join(" ")),
+    let flags = if plan.buckets.is_empty() || *cloud == eggs_cloud::Settings::default() {
+        String::new()
+    } else {
+        format!(" {}", cloud.to_flags().join(" "))
     };
     let up = format!("eggsctl up --data {} -d{buckets}{flags}", word(&plan.data));
     (up, "start the cluster; add its --listen and --s3 if it had them, and a --disk for each new disk")

@@ -32,9 +32,10 @@ impl Spool {
     }
 
     pub fn add(&mut self, difference: &Difference) {
-        match self.json {
-            true => self.add_json(&JsonDifference::of(difference)),
-            false => self.add_line(Ok(line(difference))),
+        if self.json {
+            self.add_json(&JsonDifference::of(difference));
+        } else {
+            self.add_line(Ok(line(difference)));
         }
     }
 
@@ -44,15 +45,10 @@ impl Spool {
 
     /// Adds the last line, and returns the file, to be read from its beginning.
     pub fn finish(&mut self, batch: &Batch) -> io::Result<File> {
-        match self.json {
-            true => {
-                self.add_json(&JsonEnd {
-                    at_ns: batch.to.0,
-                    at: json_time(batch.to),
-                    since_ns: batch.from.0,
-                });
-            }
-            false => self.add_line(Ok(format!("at\t{}", batch.to.0))),
+        if self.json {
+            self.add_json(&JsonEnd { at_ns: batch.to.0, at: json_time(batch.to), since_ns: batch.from.0 });
+        } else {
+            self.add_line(Ok(format!("at\t{}", batch.to.0)));
         }
         let mut file = self.take()?.into_inner().map_err(IntoInnerError::into_error)?;
         file.rewind()?;

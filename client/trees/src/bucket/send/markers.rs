@@ -37,9 +37,12 @@ impl Sender {
         let (now, before) =
             tokio::try_join!(stat(Some(&self.view), node.now, node), stat(earlier, node.known, node))?;
         let has_key = job.bucket.address().can_have_marker(&node.key);
-        let lacks = |directory: &Metadata| match has_key {
-            true => !self.new_object(directory, &node.key).is_whole,
-            false => !has_usual_permissions(directory),
+        let lacks = |directory: &Metadata| {
+            if has_key {
+                !self.new_object(directory, &node.key).is_whole
+            } else {
+                !has_usual_permissions(directory)
+            }
         };
         let lacks =
             Presence { now: now.as_ref().is_some_and(lacks), before: before.as_ref().is_some_and(lacks) };

@@ -327,9 +327,10 @@ fn serial(state: &State, model: &Model, after: &Model, order: &mut Vec<usize>) -
         }
         let answer = call.answer.as_ref().expect("an answer");
         let mut model = model.clone();
-        let applied = match call.alone {
-            true => model.apply_alone(&call.op, made(answer)),
-            false => model.apply(&call.op, made(answer)),
+        let applied = if call.alone {
+            model.apply_alone(&call.op, made(answer))
+        } else {
+            model.apply(&call.op, made(answer))
         };
         let expected = applied.err().map_or(0, ServiceError::code);
         if expected == code(answer) {

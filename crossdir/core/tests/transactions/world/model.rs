@@ -223,12 +223,11 @@ impl Model {
 
     fn rename(&mut self, op: &pb::Move) -> Result<(), CrossdirError> {
         // Within one directory, a shard is asked by name only.
-        let target = match op.old_directory == op.new_directory && op.replaced_directory == 0 {
-            true => {
-                self.alive(op.old_directory)?;
-                self.edge(op.old_directory, &op.old_name).ok_or(CrossdirError::NotFound)?
-            }
-            false => op.target,
+        let target = if op.old_directory == op.new_directory && op.replaced_directory == 0 {
+            self.alive(op.old_directory)?;
+            self.edge(op.old_directory, &op.old_name).ok_or(CrossdirError::NotFound)?
+        } else {
+            op.target
         };
         let is_directory = InodeId(target).is_directory();
         if is_directory {

@@ -243,12 +243,11 @@ impl Draft {
         if before == below {
             return false;
         }
-        let appended = match self.is_appended {
-            true => {
-                self.split(before);
-                self.pieces.split_off(&before)
-            }
-            false => BTreeMap::new(),
+        let appended = if self.is_appended {
+            self.split(before);
+            self.pieces.split_off(&before)
+        } else {
+            BTreeMap::new()
         };
         let written = self.written_end();
         // What was written inside may be behind the end now.

@@ -288,10 +288,7 @@ impl Handles {
             Closer::Living { opener_has_it, .. } => !opener_has_it,
         };
         handle.is_closed = is_last;
-        match is_last && self.want_publication() {
-            true => Close::Publish,
-            false => Close::Later,
-        }
+        if is_last && self.want_publication() { Close::Publish } else { Close::Later }
     }
 
     /// Programs that still have the file count as if they had been killed. A close does not say that they are done: each child that they

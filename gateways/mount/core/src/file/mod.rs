@@ -183,17 +183,19 @@ impl FileCore {
 
     /// Whether the size can be changed at once.
     pub fn prepare_resize(&self, size: u64) -> Result<(), Unready> {
-        match size <= FILE_BYTES_MAX {
-            true => self.layers.prepare_resize(size),
-            false => Err(Unready::Failed(Errno::FBIG)),
+        if size <= FILE_BYTES_MAX {
+            self.layers.prepare_resize(size)
+        } else {
+            Err(Unready::Failed(Errno::FBIG))
         }
     }
 
     /// Whether bytes can be made zeros at once.
     pub fn prepare_hole(&self, range: &Range<u64>) -> Result<(), Unready> {
-        match range.end <= FILE_BYTES_MAX {
-            true => self.layers.prepare_change(range.start),
-            false => Err(Unready::Failed(Errno::FBIG)),
+        if range.end <= FILE_BYTES_MAX {
+            self.layers.prepare_change(range.start)
+        } else {
+            Err(Unready::Failed(Errno::FBIG))
         }
     }
 
@@ -222,9 +224,10 @@ impl FileCore {
     pub fn look(&self, handle: HandleId, thread: u32) -> Look {
         // Output that was redirected goes to an empty file. The program that has opened it may have closed it, and published that.
         let may_be_output = self.size() == 0 && self.handles.may_be_redirected(handle);
-        match (self.is_changed() || may_be_output || self.has_preview()) && self.is_named() {
-            true => self.handles.look(handle, thread),
-            false => Look::Nothing,
+        if (self.is_changed() || may_be_output || self.has_preview()) && self.is_named() {
+            self.handles.look(handle, thread)
+        } else {
+            Look::Nothing
         }
     }
 
@@ -398,10 +401,8 @@ impl FileCore {
     /// Answers a request when all that was changed before is published (MT-2). A file without a name has nothing to wait for.
     /// `is_heard`: a program gets the answer.
     fn wait(&mut self, request: RequestId, is_heard: bool, outputs: &mut Vec<Output>) {
-        let number = match self.layers.is_changed() {
-            true => Some(self.layers.number()),
-            false => self.layers.under_way(),
-        };
+        let number =
+            if self.layers.is_changed() { Some(self.layers.number()) } else { self.layers.under_way() };
         let result = match (self.name, number) {
             (Name::Kept, Some(number)) => return self.waiters.add(request, number, is_heard),
             _ => self.without_publication(),
@@ -437,9 +438,10 @@ impl FileCore {
         let is_awaited = self.waiters.want(self.layers.number());
         if left == Left::Ruins && !is_awaited && self.is_named() {
             self.give_up(outputs);
-            return match self.restore_older(outputs) {
-                true => self.wait(request, false, outputs),
-                false => outputs.push(Output::Reply { request, result: Ok(()) }),
+            return if self.restore_older(outputs) {
+                self.wait(request, false, outputs);
+            } else {
+                outputs.push(Output::Reply { request, result: Ok(()) });
             };
         }
         if left == Left::Changes {

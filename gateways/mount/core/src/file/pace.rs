@@ -45,10 +45,12 @@ impl Shape {
         if start.iter().any(|byte| matches!(byte, 0..=6 | 16..=26)) {
             return if is_cut || data.len() > RECORD_BYTES_MAX { Shape::Bulk } else { Shape::Record };
         }
-        match ends_line && !is_large {
-            true => Shape::Lines,
-            false if start.contains(&b'\n') => Shape::Text,
-            false => Shape::Record,
+        if ends_line && !is_large {
+            Shape::Lines
+        } else if start.contains(&b'\n') {
+            Shape::Text
+        } else {
+            Shape::Record
         }
     }
 }
@@ -114,10 +116,14 @@ impl Pace {
             (self.rounds, self.doubt) = (self.rounds.saturating_add(1), self.doubt.saturating_sub(1));
         }
         let is_slow = std::mem::take(&mut self.bytes) <= ROUND_BYTES_MAX && self.doubt == 0;
-        match is_slow && !self.is_patched {
-            true if self.rounds > 1 => Verdict::Output,
-            true if self.has_lines => Verdict::FirstLines,
-            _ => Verdict::Unknown,
+        if !is_slow || self.is_patched {
+            Verdict::Unknown
+        } else if self.rounds > 1 {
+            Verdict::Output
+        } else if self.has_lines {
+            Verdict::FirstLines
+        } else {
+            Verdict::Unknown
         }
     }
 }

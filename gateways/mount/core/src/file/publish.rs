@@ -405,9 +405,10 @@ impl Layers {
         let size = self.size_below();
         let draft = std::mem::replace(&mut self.draft, Draft::on(size));
         // On a sealed draft, it is not known yet what it changes.
-        let contents = match self.sealed.is_none() && (draft.has_bytes() || is_on_preview) {
-            true => self.contents(&draft).ok(),
-            false => None,
+        let contents = if self.sealed.is_none() && (draft.has_bytes() || is_on_preview) {
+            self.contents(&draft).ok()
+        } else {
+            None
         };
         if self.stream != Stream::Sealed {
             self.stream = Stream::None;

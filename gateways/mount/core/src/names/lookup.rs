@@ -35,10 +35,7 @@ impl Names {
     /// The view and the inode of a directory that the kernel has.
     pub(super) fn directory(&self, node: NodeId) -> Result<(View, InodeId), Errno> {
         let node = self.nodes.get(node).ok_or(Errno::STALE)?;
-        match node.attributes.is_directory() {
-            true => Ok((node.view, node.inode())),
-            false => Err(Errno::NOTDIR),
-        }
+        if node.attributes.is_directory() { Ok((node.view, node.inode())) } else { Err(Errno::NOTDIR) }
     }
 
     pub(super) fn looked_up(&mut self, question: &Question, answer: Outcome) -> Decision {
@@ -93,9 +90,10 @@ impl Names {
                     let open = open.map(|handle| (version, handle));
                     self.have_found_file(thread, place, entry.shown.node, open);
                 }
-                Ok(match is_moved {
-                    true => Next::Ask(Call::IsRenaming { thread, entry }),
-                    false => Next::Reply(Reply::Entry(entry)),
+                Ok(if is_moved {
+                    Next::Ask(Call::IsRenaming { thread, entry })
+                } else {
+                    Next::Reply(Reply::Entry(entry))
                 })
             }
             Ok(_) => Err(Errno::IO),

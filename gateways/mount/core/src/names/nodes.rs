@@ -389,9 +389,10 @@ impl Nodes {
         let number = number(attributes.inode, attributes.identity);
         // The next process takes the number of a directory for its inode.
         let is_true = number.directory().is_none_or(|told| told == attributes.inode);
-        match view == self.view && is_true && !self.nodes.contains_key(&number) {
-            true => number,
-            false => self.own.next(),
+        if view == self.view && is_true && !self.nodes.contains_key(&number) {
+            number
+        } else {
+            self.own.next()
         }
     }
 

@@ -26,9 +26,10 @@ impl Task {
         let xattrs = self.changed_xattrs(&changes);
         // Attributes of a new file come with its first contents: tar sets three for each file. What the cluster would refuse then is
         // refused now.
-        let later = match size_of_xattrs(&xattrs) > XATTR_BYTES_MAX {
-            true => Err(Errno::FBIG),
-            false => self.check_xattrs(with.iter().chain(&changes.remove_xattrs), &without),
+        let later = if size_of_xattrs(&xattrs) > XATTR_BYTES_MAX {
+            Err(Errno::FBIG)
+        } else {
+            self.check_xattrs(with.iter().chain(&changes.remove_xattrs), &without)
         };
         if later.is_ok()
             && let Err(error) = self.set_on_newer(&changes).await
@@ -40,23 +41,22 @@ impl Task {
         // A note about the new contents, as from `cp -a`, would be wrong on the version that they replace.
         let is_note = changes.set_xattrs.iter().any(|(name, _)| Property::of_xattr(name) == Property::Note);
         let is_for_next = is_note && self.core.is_changed();
-        let set = match is_for_next || self.core.is_unfinished() || self.core.version().is_none() {
-            true => later,
-            false => match client.set_attributes_if(version, changes.clone(), with, without).await {
+        let set = if is_for_next || self.core.is_unfinished() || self.core.version().is_none() {
+            later
+        } else {
+            match client.set_attributes_if(version, changes.clone(), with, without).await {
                 // It was a placeholder, which is gone with its name.
                 Err(error) if error.is_not_found() && (self.core.is_changed() || !self.core.is_named()) => {
                     later
                 }
                 set => set.map_err(|error| errno(&error)),
-            },
+            }
         };
         if set.is_err() {
             return reply(answer, set);
         }
-        self.attributes.changed_at = match self.core.is_changed() {
-            true => now(),
-            false => self.shared.changed_at(version).await,
-        };
+        self.attributes.changed_at =
+            if self.core.is_changed() { now() } else { self.shared.changed_at(version).await };
         let attributes = &mut self.attributes;
         attributes.mode = changes.mode.unwrap_or(attributes.mode);
         attributes.uid = changes.uid.unwrap_or(attributes.uid);

@@ -79,9 +79,10 @@ impl From<Errno> for Unwritten {
 impl Task {
     /// `room`: for a stream, if the write has waited for it.
     pub(super) async fn write(&mut self, write: Write, room: Option<OwnedSemaphorePermit>) {
-        let streams = match room.is_some() || self.shared.staging.is_half_full() {
-            true => Streams::OfAnyRun,
-            false => Streams::OfNewContents,
+        let streams = if room.is_some() || self.shared.staging.is_half_full() {
+            Streams::OfAnyRun
+        } else {
+            Streams::OfNewContents
         };
         let mut written = self.try_write(&write, streams, room).await;
         if matches!(written, Err(Unwritten::Full)) && streams != Streams::OfAnyRun {

@@ -199,9 +199,10 @@ fn a_kill_between_the_object_and_its_proof_loses_nothing() {
     put(&ctl, "/a/f", &contents);
     let (sender, is_sent) = mpsc::channel();
     cloud.proxy.set_rule(move |asked| {
-        match asked.method == "PUT" && asked.target.contains("/blocks/") && sender.send(()).is_ok() {
-            true => Fault::Late(TOO_LONG),
-            false => Fault::None,
+        if asked.method == "PUT" && asked.target.contains("/blocks/") && sender.send(()).is_ok() {
+            Fault::Late(TOO_LONG)
+        } else {
+            Fault::None
         }
     });
     ctl.ok("policy set /a cloud=1s local=1s");

@@ -43,13 +43,12 @@ pub fn facts(help: &str) -> BTreeSet<String> {
 impl Item {
     fn facts(&self, arguments: &mut usize) -> Vec<String> {
         let about = self.about.join(" ");
-        let names = match self.head.starts_with(['<', '[']) {
-            true => {
-                let first = *arguments + 1;
-                *arguments += self.head.split_whitespace().count();
-                (first..=*arguments).map(|n| format!("argument {n}")).collect()
-            }
-            false => self.names(&about),
+        let names = if self.head.starts_with(['<', '[']) {
+            let first = *arguments + 1;
+            *arguments += self.head.split_whitespace().count();
+            (first..=*arguments).map(|n| format!("argument {n}")).collect()
+        } else {
+            self.names(&about)
         };
         let needed = if self.head.starts_with('<') { &names[..] } else { &[] };
         let value = if self.head.contains('<') && self.head.starts_with('-') { " VALUE" } else { "" };

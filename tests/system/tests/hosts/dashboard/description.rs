@@ -169,9 +169,12 @@ fn each_route_needs_its_role() {
     for (method, route, body) in requests {
         let (path, place) = (path_of(&route), format!("{method} {route}"));
         let operation = &description.0["paths"][&path][method.to_lowercase()];
-        let send = |browser: &Browser| match body.is_null() {
-            true => browser.send(method, &route, None),
-            false => browser.send_json(method, &route, &body),
+        let send = |browser: &Browser| {
+            if body.is_null() {
+                browser.send(method, &route, None)
+            } else {
+                browser.send_json(method, &route, &body)
+            }
         };
         let check = |described: &Value, value: &Value| {
             let schema = &description.follow(described)["content"]["application/json"]["schema"];

@@ -59,9 +59,10 @@ fn a_store_whose_ticks_are_held_is_still_heard() {
     for _ in 0..40 {
         net.now += TICK.as_nanos() as u64;
         for id in 1..=3 {
-            match id == leader {
-                true => net.host(id).skip_tick(),
-                false => net.host(id).tick().unwrap(),
+            if id == leader {
+                net.host(id).skip_tick();
+            } else {
+                net.host(id).tick().unwrap();
             }
             net.turn(id);
         }
