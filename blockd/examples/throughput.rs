@@ -42,7 +42,8 @@ impl Measure {
     }
 
     fn end(self, bytes: usize) {
-        let (seconds, cpu) = (self.begun.elapsed().as_secs_f64(), cpu_seconds() - self.cpu);
+        let seconds = self.begun.elapsed().as_secs_f64();
+        let cpu = cpu_seconds() - self.cpu;
         let gib = bytes as f64 / (1u64 << 30) as f64;
         println!(
             "{:12} {:6.0} MB/s  {:5.2} CPU-s/GiB  {seconds:.2} s",
@@ -61,7 +62,9 @@ async fn main() {
     let mut args = std::env::args().skip(1);
     let folder = PathBuf::from(args.next().unwrap_or_else(|| panic!("a folder is needed")));
     let mut number = |default| args.next().and_then(|arg| arg.parse().ok()).unwrap_or(default);
-    let (blocks, size, in_flight) = (number(96), number(16) << 20, number(12));
+    let blocks = number(96);
+    let size = number(16) << 20;
+    let in_flight = number(12);
     let piece = number(DATA_MESSAGE_BYTES >> 10) << 10;
     let bytes: Bytes =
         (0..size as u64).map(|i| (i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as u8).collect();
@@ -83,7 +86,8 @@ async fn main() {
         paths.iter().map(|path| Store::open(path, CLUSTER, Options::default()).unwrap()).collect();
     let measure = Measure::begin("store write");
     each(blocks, in_flight, |n| {
-        let (store, bytes) = (Arc::clone(&stores[n % DISKS]), bytes.clone());
+        let store = Arc::clone(&stores[n % DISKS]);
+        let bytes = bytes.clone();
         async move { tokio::task::spawn_blocking(move || store_write(&store, n, &bytes)).await.unwrap() }
     })
     .await;
@@ -185,7 +189,8 @@ fn open_full(path: &std::path::Path) {
 }
 
 async fn rpc_write_many(mut client: Client, disks: Vec<Identity>, first: u64, count: usize, data: Bytes) {
-    let (size, crc) = (data.len() as u32, crc32fast::hash(&data));
+    let size = data.len() as u32;
+    let crc = crc32fast::hash(&data);
     let whole = |n: u64| {
         let disk = &disks[(n % DISKS as u64) as usize];
         let certificate = mac::write_certificate(&disk.key, disk.service, BlockId(n), size, crc);
@@ -224,7 +229,8 @@ where
 }
 
 fn store_write(store: &Arc<Store>, n: usize, bytes: &Bytes) {
-    let (size, crc) = (bytes.len() as u32, crc32fast::hash(bytes));
+    let size = bytes.len() as u32;
+    let crc = crc32fast::hash(bytes);
     let admission = WriteAdmission { block: BlockId(n as u64), size, crc, proof: [0; 16] };
     let Begun::Arriving(mut incoming) = store.begin(admission).unwrap() else { panic!("written already") };
     let cut = |at: usize| bytes.slice(at..bytes.len().min(at + DATA_MESSAGE_BYTES));
@@ -243,7 +249,9 @@ fn header() -> Option<pb::RequestHeader> {
 type Client = BlockServiceClient<eggs_daemon::channel::Channel>;
 
 async fn rpc_write(mut client: Client, disk: Identity, n: usize, bytes: Bytes, piece: usize) {
-    let (size, crc, block) = (bytes.len() as u32, crc32fast::hash(&bytes), BlockId(n as u64));
+    let size = bytes.len() as u32;
+    let crc = crc32fast::hash(&bytes);
+    let block = BlockId(n as u64);
     let start = pb::WriteStart {
         header: header(),
         block_service: disk.service.0,
@@ -270,7 +278,8 @@ async fn rpc_read(mut client: Client, disk: Identity, n: usize, size: u32) {
         length: size,
     };
     let mut stream = client.fetch(request).await.unwrap().into_inner();
-    let (mut hasher, mut crc) = (crc32fast::Hasher::new(), None);
+    let mut hasher = crc32fast::Hasher::new();
+    let mut crc = None;
     while let Some(reply) = stream.message().await.unwrap() {
         match reply.part {
             Some(pb::fetch_block_reply::Part::Data(piece)) => hasher.update(&piece),

@@ -201,7 +201,8 @@ impl Bucket {
             .map_err(|error| self.refusal(error, "a block"))?;
         self.check_owner()?;
         let coding = self.coding()?;
-        let (path, size) = (path(start.block), u64::from(start.size));
+        let path = path(start.block);
+        let size = u64::from(start.size);
         let metadata = Metadata::from([(CRC.to_owned(), coding.noted_crc(&path, start.crc))]);
         let upload = self.objects.upload(&path, coding.stored_size(size), metadata);
         let upload = upload.map_err(|error| self.failure(&error))?;
@@ -264,12 +265,13 @@ impl Bucket {
         length: u32,
         mut give: impl FnMut(Bytes) -> F,
     ) -> Answer<u32> {
-        let (service, range) =
-            (self.identity()?.service, u64::from(offset)..u64::from(offset) + u64::from(length));
+        let service = self.identity()?.service;
+        let range = u64::from(offset)..u64::from(offset) + u64::from(length);
         if range.is_empty() || range.end > u64::from(BLOCK_BYTES_MAX) {
             return Err(self.refusal(BlockError::OutOfRange, path(block)));
         }
-        let (coding, path) = (self.coding()?, path(block));
+        let coding = self.coding()?;
+        let path = path(block);
         let too_short = || self.refusal(BlockError::Corrupt, format_args!("{path} is too short"));
         let _place = self.take(&self.requests, 1).await?;
         let (object, mut stream) = match self.objects.download(&path, coding.stored_range(&range)).await {
@@ -327,7 +329,8 @@ impl Bucket {
     /// Compares the size and the noted CRC, since a cloud charges for reading the bytes.
     pub async fn check(&self, expected: pb::ExpectedBlock) -> Answer<()> {
         self.identity()?;
-        let (coding, path) = (self.coding()?, path(expected.block));
+        let coding = self.coding()?;
+        let path = path(expected.block);
         let _place = self.take(&self.requests, 1).await?;
         // The answers of the disks in the same request wait for this one.
         let found = self.objects.within(2 * CHECK_REQUEST_MAX).head(&path).await;

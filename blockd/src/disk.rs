@@ -270,7 +270,8 @@ impl Disk {
     }
 
     fn new_identity(&self) -> Result<Identity, OpenError> {
-        let (mut id, mut key) = ([0; 8], [0; 32]);
+        let mut id = [0; 8];
+        let mut key = [0; 32];
         getrandom::fill(&mut id).and_then(|()| getrandom::fill(&mut key)).map_err(|error| OpenError {
             path: self.config.path.clone(),
             problem: OpenProblem::Io {
@@ -460,7 +461,8 @@ impl Disk {
             Ok(()) => {
                 self.look_at_writes(store);
                 // The disk is asked before the state is locked, since others wait for that.
-                let (space, totals) = (store.space(), store.totals());
+                let space = store.space();
+                let totals = store.totals();
                 let read_only = store.is_read_only() || store.mounted_read_only();
                 let mut state = self.state.lock();
                 (state.totals, state.read_only, state.blind) = (totals, read_only, false);

@@ -115,7 +115,9 @@ pub fn inspect(path: &Path, mut tell: impl FnMut(InspectedBlock) -> io::Result<(
 /// missing.
 pub fn run(paths: &[PathBuf]) -> ExitCode {
     let mut out = io::BufWriter::new(io::stdout().lock());
-    let (mut damaged, mut missing, mut unusable) = (0u64, 0u64, false);
+    let mut damaged = 0u64;
+    let mut missing = 0u64;
+    let mut unusable = false;
     for path in paths {
         let shown = show(&mut out, path, |found| {
             missing += u64::from(found.missing);

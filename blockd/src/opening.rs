@@ -81,7 +81,8 @@ fn refuse_same_paths(disks: &[DiskConfig]) -> Result<(), OpenError> {
 /// If one is given twice.
 pub(crate) fn prepare(disks: Vec<DiskConfig>, cluster: ClusterId) -> Result<Vec<Arc<Disk>>, OpenError> {
     refuse_same_paths(&disks)?;
-    let (ids, open_segments) = (Ids::default(), open_segments_max(disks.len(), descriptors::limit()));
+    let ids = Ids::default();
+    let open_segments = open_segments_max(disks.len(), descriptors::limit());
     let blocks = blocks_max(None, disks.len());
     let disk = |mut disk: DiskConfig| {
         disk.options.blocks_max.get_or_insert(blocks);
@@ -177,7 +178,9 @@ where
     let deadline = Instant::now() + max;
     let begin = |disk: &Arc<D>| {
         let (told, heard) = mpsc::channel();
-        let (there, tell, in_thread) = (Arc::clone(disk), told.clone(), work.clone());
+        let there = Arc::clone(disk);
+        let tell = told.clone();
+        let in_thread = work.clone();
         let begun = std::thread::Builder::new().name("open-disk".to_owned()).spawn(move || {
             // After a long time, nobody waits for the result.
             let _ = tell.send(in_thread(&there));

@@ -169,9 +169,11 @@ impl BlockCalls for Rpc {
     type OpenStream = Replies;
 
     async fn open(&self, request: Request<Streaming<pb::Envelope>>) -> Result<Response<Replies>, Status> {
-        let (service, tickets) = (self.0.clone(), Tickets::of(request.extensions()));
+        let service = self.0.clone();
+        let tickets = Tickets::of(request.extensions());
         calls(request, move |request: pb::FetchBlocksRequest| {
-            let (service, tickets) = (service.clone(), tickets.clone());
+            let service = service.clone();
+            let tickets = tickets.clone();
             let is_short = matches!(&request.ranges[..], [range] if range.length <= CELL_PART_BYTES_MAX);
             async move { if is_short { Some(fetch_many(&service, &tickets, request).await) } else { None } }
         })
@@ -232,7 +234,8 @@ impl BlockService for Rpc {
         &self,
         request: Request<pb::CheckBlocksRequest>,
     ) -> Result<Response<pb::CheckBlocksReply>, Status> {
-        let (tickets, request) = (Tickets::of(request.extensions()), request.into_inner());
+        let tickets = Tickets::of(request.extensions());
+        let request = request.into_inner();
         let blocks = request.blocks.iter().map(|block| block.block);
         Ok(Response::new(match tickets.refusal("Check", request.header.as_ref(), blocks) {
             None => self.0.check(request).await,

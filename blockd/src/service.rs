@@ -116,7 +116,8 @@ impl Service {
         let Config { cluster, disks } = config;
         let disks = prepare(disks, cluster)?;
         let opened = open_all(&disks, cluster, foreign)?;
-        let (closing, mut monitors) = (CancellationToken::new(), JoinSet::new());
+        let closing = CancellationToken::new();
+        let mut monitors = JoinSet::new();
         for disk in &disks {
             // These end when the service closes, and do not wait for a hung disk then.
             let maintenance = maintain(Arc::clone(disk), closing.clone());
@@ -278,7 +279,8 @@ impl Service {
         let place = self.write_place(&disk).await?;
         let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
         let task = {
-            let (disk, meter) = (Arc::clone(&disk), Arc::clone(self.meter()));
+            let disk = Arc::clone(&disk);
+            let meter = Arc::clone(self.meter());
             tokio::task::spawn_blocking(move || {
                 let _place = place;
                 let result = receive(&store, admission, receiver).map_err(|error| disk.write_fault(&error));
@@ -343,8 +345,12 @@ impl Service {
             long_place.map_err(|_| Refusal::new(BlockError::Busy, "too many blocks in flight"))?;
         let place = self.read_place(&disk).await?;
         let deadline = Instant::now() + TRANSFER_MAX;
-        let (block, offset, length) = (BlockId(request.block), request.offset, request.length);
-        let (pieces, runtime, meter) = (pieces.clone(), Handle::current(), Arc::clone(self.meter()));
+        let block = BlockId(request.block);
+        let offset = request.offset;
+        let length = request.length;
+        let pieces = pieces.clone();
+        let runtime = Handle::current();
+        let meter = Arc::clone(self.meter());
         let task = tokio::task::spawn_blocking(move || {
             let _place = place;
             let result =
@@ -474,7 +480,8 @@ async fn maintain(disk: Arc<Disk>, closing: CancellationToken) {
     let mut pause = MAINTENANCE_INTERVAL;
     loop {
         sleep(pause).await;
-        let (disk, stop) = (Arc::clone(&disk), closing.clone());
+        let disk = Arc::clone(&disk);
+        let stop = closing.clone();
         let done = tokio::task::spawn_blocking(move || {
             let Ok(store) = disk.store() else { return true };
             let result = store.maintain(&|| stop.is_cancelled());

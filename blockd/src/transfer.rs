@@ -102,7 +102,8 @@ pub fn send(
         block.will_read(offset, length);
     }
     let mut crc = 0;
-    let (mut at, end) = (offset, offset + length);
+    let mut at = offset;
+    let end = offset + length;
     while at < end {
         let piece;
         (piece, crc) = block.read_summed(at, READ_PIECE_BYTES.min(end - at), crc)?;

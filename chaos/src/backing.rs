@@ -89,8 +89,9 @@ impl Backing {
     }
 
     fn add(&mut self, file: FileId, metadata: &Metadata, directory: FileId, name: &OsStr) {
-        let (identity, kind, place) =
-            (identity(metadata), attributes(metadata).kind(), (directory, name.to_owned()));
+        let identity = identity(metadata);
+        let kind = attributes(metadata).kind();
+        let place = (directory, name.to_owned());
         self.nodes.insert(
             file,
             Node { identity, kind, place, descriptor: None, unnamed: None, opens: 0, kept_bytes: 0 },
@@ -209,7 +210,8 @@ impl Backing {
     ) -> Result<Option<File>> {
         // The file gets its set-id bits only once it belongs to the caller.
         let permissions = Mode::from_raw_mode(mode & !SET_ID);
-        let (above, mut opened) = (self.descriptor(directory)?, None);
+        let above = self.descriptor(directory)?;
+        let mut opened = None;
         match new {
             New::File(flags) => {
                 let flags = open_flags(*flags) | OFlags::CREATE | OFlags::EXCL;
@@ -441,7 +443,8 @@ mod tests {
         let mut backing = Backing::new(open_root(folder.path()).unwrap()).unwrap();
         // Only root can give a file away.
         for uid in [geteuid().as_raw(), 54_321] {
-            let (name, owner) = (uid.to_string(), (uid, rustix::process::getegid().as_raw()));
+            let name = uid.to_string();
+            let owner = (uid, rustix::process::getegid().as_raw());
             let place = (FileId::ROOT, OsStr::new(&name));
             backing.make(ClientId(0), place, &New::File(OFlags::RDWR), 0o4755, owner).unwrap();
             let made = folder.path().join(name).metadata().unwrap();

@@ -71,10 +71,8 @@ pub fn serve(source: &Source<'_>, stop: Stop<'_>) -> Result<()> {
             PrivateMount::start(mount).map(|(private, root)| (Some(private), root))?
         }
     };
-    let (server, began) = (
-        Server::start(root, name, listener, World::new(FORMER_BYTES_MAX, None), None, true)?,
-        Instant::now(),
-    );
+    let server = Server::start(root, name, listener, World::new(FORMER_BYTES_MAX, None), None, true)?;
+    let began = Instant::now();
     while !stop() && !server.has_ended(4 * POLL, began.elapsed() > TIMEOUT) {}
     server.close();
     private.into_iter().for_each(PrivateMount::finish);
@@ -128,7 +126,9 @@ pub fn mount(
     };
     let trace = options.trace.as_ref().map(outside).transpose()?;
     let options = Box::new(MountOptions { mountpoint: mountpoint.clone(), log, trace, ..options.clone() });
-    let (order, began, mut started) = (Order::Mount { options, foreground }, Instant::now(), None);
+    let order = Order::Mount { options, foreground };
+    let began = Instant::now();
+    let mut started = None;
     while began.elapsed() < START {
         match ask(&name, &order, START, stop).at(&mountpoint)? {
             Some((Response::Joined(joined), wire)) => {

@@ -162,7 +162,8 @@ impl Engine {
     }
 
     fn latency(&mut self, request: &Request<'_>) -> Duration {
-        let (now, filesystem) = (self.now(), &mut self.filesystem);
+        let now = self.now();
+        let filesystem = &mut self.filesystem;
         // No program waits for a release, so its next request would overtake it.
         if request.what.op() == Op::Release || filesystem.world.knobs(request.caller.client).latency.is_zero()
         {
@@ -225,7 +226,8 @@ impl Engine {
 
     /// Asks the filesystem, and notes the answer. `woken`: the request has waited for a lock.
     fn answer(&mut self, request: &Request<'_>, woken: bool) -> rustix::io::Result<Answer> {
-        let (now, filesystem) = (self.now(), &mut self.filesystem);
+        let now = self.now();
+        let filesystem = &mut self.filesystem;
         filesystem.expire(now);
         let paths = paths(filesystem, request);
         let borrowed: Vec<&Path> = paths.iter().map(PathBuf::as_path).collect();
@@ -285,7 +287,8 @@ impl Engine {
             }
             return pause;
         }
-        let (instant, now) = (Instant::now(), self.now());
+        let instant = Instant::now();
+        let now = self.now();
         for Kept { request, reply, .. } in
             self.held.extract_if(.., |kept| kept.due <= instant).collect::<Vec<_>>()
         {

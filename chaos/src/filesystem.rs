@@ -86,7 +86,8 @@ impl Filesystem {
 
     /// Does what a request asks for.
     pub fn perform(&mut self, call: &Call<'_>, request: &Request<'_>) -> Result<Answer> {
-        let (file, caller) = (request.file, request.caller);
+        let file = request.file;
+        let caller = request.caller;
         let other = match request.what {
             What::Link { target: other, .. } | What::Rename { to: other, .. } => {
                 Some((other, Reach::PathToChange))

@@ -137,7 +137,8 @@ impl Hunt {
             trial.plan.causes = causes;
             remove(folder).and_then(|()| trial.run(folder, stop, &mut |_| {})).map(|ending| ending.verdict)
         };
-        let (began, shrunk) = (Instant::now(), folder.with_file_name("shrunk"));
+        let began = Instant::now();
+        let shrunk = folder.with_file_name("shrunk");
         // An error of `None` ends the shrinking, and not the hunt.
         let searched = shrink(failure.recording.causes(), |causes| {
             if !self.shrinks || failure.recording.is_cut || began.elapsed() > SHRINK_TIME {

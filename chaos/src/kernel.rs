@@ -78,7 +78,8 @@ impl Kernel {
         kind: i32,
         pid: u32,
     ) -> Lock {
-        let (client, owner) = (self.caller.client, (self.caller.mount.0, owner.0));
+        let client = self.caller.client;
+        let owner = (self.caller.mount.0, owner.0);
         Lock { client, owner, handle: handle.0, pid, start, end, exclusive: kind == WRITE_LOCK }
     }
 }

@@ -31,7 +31,8 @@ pub(crate) struct Recording {
 impl Recording {
     pub fn read(path: &Path) -> Result<Recording> {
         let mut lines = BufReader::new(File::open(path).at(path)?);
-        let (mut recording, mut text) = (Recording::default(), Vec::new());
+        let mut recording = Recording::default();
+        let mut text = Vec::new();
         for number in 1.. {
             text.clear();
             if lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut text).at(path)? == 0 {

@@ -161,7 +161,8 @@ impl Server {
         options: &MountOptions,
         terminal: Option<SyncSender<String>>,
     ) -> Result<(MountId, Joined)> {
-        let (mountpoint, knobs) = (&options.mountpoint, &options.knobs);
+        let mountpoint = &options.mountpoint;
+        let knobs = &options.knobs;
         if mountpoints::at(mountpoint)?.is_some() {
             return Err(Error::at(mountpoint, "already mounted"));
         }
@@ -194,8 +195,8 @@ impl Server {
         if options.log.is_some() {
             engine.journal.log(mount, &format!("{name}: mounted at {} ({knobs})", mountpoint.display()));
         }
-        let (server, farewell) =
-            (Arc::clone(self), options.log.as_ref().map(|_| format!("{name}: unmounted")));
+        let server = Arc::clone(self);
+        let farewell = options.log.as_ref().map(|_| format!("{name}: unmounted"));
         spawn("chaos-mount", move || {
             let failure = session
                 .run()
@@ -242,7 +243,8 @@ impl Server {
                 Err(error) => Err(error).inspect_err(|_| thread::sleep(POLL)),
             };
             if let Some(wire) = wire.ok().filter(|_| Arc::strong_count(&connections) <= CONNECTIONS_MAX) {
-                let (server, counted) = (Arc::clone(&self), Arc::clone(&connections));
+                let server = Arc::clone(&self);
+                let counted = Arc::clone(&connections);
                 let _ = spawn("chaos-order", move || drop((server.obey(wire), counted)));
             }
         }
@@ -311,7 +313,8 @@ impl Server {
             self.mount_at(mountpoint).ok_or_else(|| Error::at(mountpoint, "its server does not know it"))?;
         let mut engine = self.engine.lock()?;
         let world = &mut engine.filesystem.world;
-        let (name, knobs) = (world.name(client).to_owned(), world.knobs(client).clone().with(settings));
+        let name = world.name(client).to_owned();
+        let knobs = world.knobs(client).clone().with(settings);
         world.set(client, knobs.clone());
         engine.journal.log(mount, &format!("{name}: now {knobs}"));
         engine.journal.trace(&Line::Set { client: name.clone(), knobs: knobs.clone() });
@@ -328,7 +331,8 @@ impl Server {
 
 /// Adds a client, or gives it new knobs. A new trace begins with the clients that are there.
 fn join(engine: &mut Engine, name: &str, knobs: &Knobs, trace: Option<Trace>) {
-    let (world, journal) = (&mut engine.filesystem.world, &mut engine.journal);
+    let world = &mut engine.filesystem.world;
+    let journal = &mut engine.journal;
     let line = |name: &str, knobs: &Knobs| Line::Mount { client: name.to_owned(), knobs: knobs.clone() };
     if let Some(trace) = trace {
         journal.begin_trace(trace);

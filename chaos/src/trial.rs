@@ -80,7 +80,8 @@ impl Trial<'_> {
         self.plan.from.as_ref().map_or(Ok(()), |from| copy(from, &backing))?;
         // Not by the inode of the backing: the next run may get the same one before this socket is closed.
         let name = socket::name(&format!("run-{}-{}", std::process::id(), random_seed()));
-        let (root, listener) = (open_root(&backing).at(&backing)?, socket::listen(&name).at(&name)?);
+        let root = open_root(&backing).at(&backing)?;
+        let listener = socket::listen(&name).at(&name)?;
         let world = World::new(FORMER_BYTES_MAX, self.plan.causes.clone());
         let server = Server::start(root, name, listener, world, self.schedule.clone(), false)?;
 
@@ -110,7 +111,9 @@ impl Trial<'_> {
         let mount = |((client, knobs), number): (&(String, Knobs), usize)| {
             let mountpoint = folder.join(format!("mount-{number}"));
             fs::create_dir(&mountpoint).at(&mountpoint)?;
-            let (client, knobs, log) = (Some(client.clone()), knobs.clone(), self.log.clone());
+            let client = Some(client.clone());
+            let knobs = knobs.clone();
+            let log = self.log.clone();
             let options = MountOptions {
                 mountpoint,
                 client,
@@ -169,8 +172,8 @@ impl Trial<'_> {
         lines: &Receiver<String>,
         show: &mut dyn FnMut(&str),
     ) -> Result<Verdict> {
-        let (began, limit) =
-            (Instant::now(), self.plan.timeout_ms.map_or(Duration::MAX, Duration::from_millis));
+        let began = Instant::now();
+        let limit = self.plan.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
         while !stop() {
             let verdicts = children.iter().map(verdict).collect::<Result<Vec<_>>>()?;
             match verdicts.iter().flatten().find(|verdict| **verdict != Verdict::Passed) {

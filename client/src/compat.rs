@@ -164,7 +164,8 @@ impl Client {
     }
 
     pub async fn deaths(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Vec<Death>> {
-        let (mut listing, mut deaths) = (self.list_deaths(path, at).await?, Vec::new());
+        let mut listing = self.list_deaths(path, at).await?;
+        let mut deaths = Vec::new();
         while let Some(death) = listing.next().await? {
             deaths.push(death);
         }

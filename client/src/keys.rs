@@ -102,7 +102,8 @@ impl Directory {
     fn read_keys(&self, name: Bytes) -> BoxFuture<'_, Result<(Vec<KeyValue>, u64)>> {
         Box::pin(async move {
             self.client.need_leases(&self.text).await?;
-            let (mut keys, mut first) = (Vec::<KeyValue>::new(), None);
+            let mut keys = Vec::<KeyValue>::new();
+            let mut first = None;
             loop {
                 let after_name = keys.last().map(|key| key.name.clone()).unwrap_or_default();
                 let op = pb::ListKeys { directory: self.inode.0, name: name.clone(), after_name };
@@ -112,8 +113,8 @@ impl Directory {
                     .ask_about(self.inode, op)
                     .await
                     .map_err(|error| error.on(&self.text))?;
-                let (version, is_last) =
-                    (*first.get_or_insert(page.version), !page.more || page.keys.is_empty());
+                let version = *first.get_or_insert(page.version);
+                let is_last = !page.more || page.keys.is_empty();
                 keys.extend(page.keys.into_iter().map(
                     |pb::NamedKey { name, value, number, lifetime_ms }| {
                         let lifetime = (lifetime_ms != 0).then(|| Duration::from_millis(lifetime_ms.into()));
@@ -177,7 +178,8 @@ impl Key {
 
     fn hold_bytes(&self, value: Bytes) -> BoxFuture<'_, Result<Guard>> {
         Box::pin(async move {
-            let (client, lifetime) = (&self.directory.client, self.lifetime.unwrap_or(LEASE));
+            let client = &self.directory.client;
+            let lifetime = self.lifetime.unwrap_or(LEASE);
             let op = self.putting(value, Some(lifetime))?;
             client.need_leases(&self.what()).await?;
             let lease = Lease::take(&client.shared, self.directory.inode.shard(), lifetime, op).await;
@@ -192,7 +194,9 @@ impl Key {
             let reason = format!("a key holds at most {VALUE_BYTES_MAX} bytes");
             return Err(ClientError::refused(Refusal::TooLarge, reason, self.what()));
         }
-        let (directory, name, expected) = (self.directory.inode.0, self.name.clone(), self.expected);
+        let directory = self.directory.inode.0;
+        let name = self.name.clone();
+        let expected = self.expected;
         let lifetime_ms = lifetime.map_or(Ok(0), lifetime_ms)?;
         Ok(Op::PutKey(pb::PutKey { directory, name, value, expected, lifetime_ms }))
     }
@@ -200,7 +204,8 @@ impl Key {
     /// Returns the instant of the change.
     fn change(&self, op: Op) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
-            let (client, what) = (&self.directory.client, self.what());
+            let client = &self.directory.client;
+            let what = self.what();
             client.need_leases(&what).await?;
             match client.shared.write_one(self.directory.inode, op).await? {
                 pb::WriteResult { result: Some(Written::Lease(_)), time } => Ok(time),

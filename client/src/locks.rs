@@ -283,7 +283,8 @@ impl Guard {
         slot: Option<u32>,
         what: String,
     ) -> Result<Guard> {
-        let (fence, after) = (lease.fence(), client.shared.options.timeout);
+        let fence = lease.fence();
+        let after = client.shared.options.timeout;
         match tokio::time::timeout(after, fence.when(|tenure| boot_time() < tenure.renew_at())).await {
             Ok(Some(_)) => Ok(Guard { lease, number, slot, what }),
             Ok(None) => Err(ClientError::of(ShardError::LeaseEnded, what)),
@@ -326,7 +327,8 @@ impl Guard {
 
     fn until(&self, instant: fn(&Tenure) -> Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let (fence, mut seen) = (self.lease.fence(), 0);
+            let fence = self.lease.fence();
+            let mut seen = 0;
             loop {
                 tokio::select! {
                     biased;

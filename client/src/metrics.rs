@@ -118,7 +118,8 @@ impl Metrics {
         let by_kind = |value: fn(&RequestMetrics) -> u64| -> Vec<String> {
             self.requests.iter().map(|of| format!("{{kind=\"{}\"}} {}", of.kind, value(of))).collect()
         };
-        let (one, cache) = (|value: u64| vec![format!(" {value}")], &self.cache);
+        let one = |value: u64| vec![format!(" {value}")];
+        let cache = &self.cache;
         for (name, help, samples) in [
             ("requests_total", "Finished requests.", by_kind(|of| of.count)),
             ("request_errors_total", "Requests that failed.", by_kind(|of| of.errors)),
@@ -214,7 +215,8 @@ impl Counters {
         span: Span,
         request: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
-        let (counters, started) = (&self.requests[kind as usize], Instant::now());
+        let counters = &self.requests[kind as usize];
+        let started = Instant::now();
         request.instrument(span).inspect(move |result| {
             let took_us = started.elapsed().as_micros() as u64;
             counters.buckets[BUCKETS_US.partition_point(|&bound| bound < took_us)].add(1);
@@ -256,12 +258,14 @@ impl Counters {
     /// `cache`: what the cache counts itself.
     pub fn snapshot(&self, cache: CacheMetrics) -> Metrics {
         let of_kind = |(counters, kind): (&RequestCounters, _)| {
-            let (mut count, mut latencies) = (0, Vec::new());
+            let mut count = 0;
+            let mut latencies = Vec::new();
             for (n, bucket) in counters.buckets.iter().enumerate() {
                 count += bucket.get();
                 latencies.extend(BUCKETS_US.get(n).map(|&bound| (Duration::from_micros(bound), count)));
             }
-            let (errors, retries) = (counters.errors.get(), counters.retries.get());
+            let errors = counters.errors.get();
+            let retries = counters.retries.get();
             let time = Duration::from_micros(counters.time_us.get());
             RequestMetrics { kind, count, errors, retries, time, latencies }
         };

@@ -249,14 +249,16 @@ impl Task {
         for output in outputs {
             match output {
                 Output::SendWrite { shard, op, tag } => {
-                    let (shards, events) = (self.shards.clone(), self.driving.events.clone());
+                    let shards = self.shards.clone();
+                    let events = self.driving.events.clone();
                     self.tracker.spawn(async move {
                         let received = shards.write(shard, op).await;
                         let _ = events.send(Event::Input(Box::new(Input::Write { tag, received })));
                     });
                 }
                 Output::SendStat { inode, tag } => {
-                    let (shards, events) = (self.shards.clone(), self.driving.events.clone());
+                    let shards = self.shards.clone();
+                    let events = self.driving.events.clone();
                     self.tracker.spawn(async move {
                         let received = shards.stat(inode).await;
                         let _ = events.send(Event::Input(Box::new(Input::Stat { tag, received })));

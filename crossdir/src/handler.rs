@@ -103,11 +103,12 @@ impl Handler {
 
     async fn answer(&self, request: pb::CrossdirRequest, caller: &Caller) -> Result<Answer, pb::Error> {
         let joined = self.joined.get();
-        let (observe, is_secret) =
-            (|time| self.shell.consensus.observe(time), |secret: &Bytes| self.secret.matches(secret));
+        let observe = |time| self.shell.consensus.observe(time);
+        let is_secret = |secret: &Bytes| self.secret.matches(secret);
         let cluster = joined.map(|(cluster, _)| *cluster);
         let Admitted { header, op, placing } = admit(request, cluster, observe, caller, is_secret)?;
-        let (session, sequence) = (SessionId(header.session), header.sequence);
+        let session = SessionId(header.session);
+        let sequence = header.sequence;
         match op {
             Op::ListTransactions(_) => {
                 let transactions = self.ask(Event::List).await?;

@@ -141,7 +141,8 @@ struct Host {
 impl Host {
     async fn start(folder: &Path, name: &str, address: SocketAddr, shuckle: &str) -> Host {
         let shard = shard_config(folder, name, shuckle);
-        let (host, shuckle) = (name.to_owned(), vec![shuckle.to_owned()]);
+        let host = name.to_owned();
+        let shuckle = vec![shuckle.to_owned()];
         let crossdir = eggs_crossdir::Config {
             data: folder.join(name).join("crossdir"),
             secret: secret(),
@@ -159,7 +160,8 @@ impl Host {
             .with(peer_streams(vec![shard.store().peers(), crossdir.store().peers()]));
         let routes = shard.store().encrypted(routes, &address);
         let stop = CancellationToken::new();
-        let (stopped, advertised) = (stop.clone(), address.clone());
+        let stopped = stop.clone();
+        let advertised = address.clone();
         let life = tokio::spawn(async move {
             let close = CancellationToken::new();
             let served = tokio::spawn(server::serve(listener, routes, close.clone()));
@@ -337,7 +339,8 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
     // The leader stops in order. Another host takes its place, and knows the earlier requests.
     let at = hosts.iter().position(|host| host.address == leader).unwrap();
     let names_of = ["a", "b", "c"];
-    let (gone, address) = (names_of[at], hosts[at].address.parse().unwrap());
+    let gone = names_of[at];
+    let address = hosts[at].address.parse().unwrap();
     hosts.remove(at).stop().await;
     let (_, answer) = somebody(&hosts, || put("later"), 3).await;
     assert!(matches!(answer, shard_reply::Result::Write(_)));
@@ -353,14 +356,16 @@ async fn three_hosts_answer_as_one_and_one_may_go() {
     let missing: Vec<&str> = names_of.into_iter().filter(|name| *name != gone).collect();
     let expected = format!("no quorum: 1 of 3 replicas answer; missing hosts {}", missing.join(", "));
     let deadline = Instant::now() + PATIENCE;
-    let (mut said, mut of_crossdir) = (String::new(), String::new());
+    let mut said = String::new();
+    let mut of_crossdir = String::new();
     while !said.contains("no quorum") {
         assert!(Instant::now() < deadline, "{said}");
         let answer = tokio::time::timeout(PATIENCE, ask_shard(&hosts[0].address, put("never"), 9));
         said = answer.await.expect("a write without a quorum is never answered").unwrap_err().message;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let (a, b) = (missing[0], missing[1]);
+    let a = missing[0];
+    let b = missing[1];
     let other = expected.replace(&format!("{a}, {b}"), &format!("{b}, {a}"));
     assert!(said.contains("shard 1: ") && (said.contains(&expected) || said.contains(&other)), "{said}");
     while !of_crossdir.contains("the coordinator: no quorum") {

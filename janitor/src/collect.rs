@@ -40,9 +40,14 @@ const WAITS: &str = "waits for a directory operation that does not finish (`eggs
 
 pub(crate) async fn run(context: &Context) {
     let interval = context.collect_interval();
-    let (mut wait, mut last) = (interval, Instant::now());
-    let (mut is_behind, mut was_paused, mut hurries) = (false, false, false);
-    let (mut share, mut place, mut newest_job) = (Share::NONE, None, 0);
+    let mut wait = interval;
+    let mut last = Instant::now();
+    let mut is_behind = false;
+    let mut was_paused = false;
+    let mut hurries = false;
+    let mut share = Share::NONE;
+    let mut place = None;
+    let mut newest_job = 0;
     loop {
         if !std::mem::take(&mut hurries) {
             context.momentum.lock().end(interval, context.now());

@@ -231,7 +231,8 @@ impl Context {
 
     /// Whether there are disks that should be emptied and are not. Moves that are not necessary wait for them.
     pub fn is_repairing(&self) -> bool {
-        let (map, empty) = (self.map.get(), self.empty());
+        let map = self.map.get();
+        let empty = self.empty();
         let mut emptied = map.block_services.iter().filter(|info| info.flags & flags::DECOMMISSIONED != 0);
         emptied.any(|info| !empty.contains(&BlockServiceId(info.id)))
     }
@@ -250,7 +251,8 @@ impl Context {
     /// Counts a step towards what may be sent to buckets in a day.
     pub fn spend(&self, step: Step, span: &pb::Span) -> Result<(), ClientError> {
         let bytes_max = self.settings.cloud_daily_gb.saturating_mul(1_000_000_000);
-        let (limits, now) = ((bytes_max, self.settings.cloud_daily_requests), self.now());
+        let limits = (bytes_max, self.settings.cloud_daily_requests);
+        let now = self.now();
         let by_others = Spent::of_others(others(&self.map.get(), self.boot), now);
         if self.spent.lock().take(step, span, limits, by_others, now) {
             return Ok(());
@@ -312,7 +314,8 @@ impl Context {
 
     /// Makes a heartbeat. A janitor that is neither chosen nor has a share has nothing to report.
     pub fn heartbeat(&self, host: &str, address: &str) -> Op {
-        let (works, share) = (self.works(), self.share());
+        let works = self.works();
+        let share = self.share();
         let mut tasks = if works || share != Share::NONE { self.board.tasks(self.now()) } else { Vec::new() };
         let mut collecting = tasks.iter_mut().filter(|task| task.kind() == JanitorTaskCollect);
         if let Some(task) = collecting.find(|task| task.about == 0) {

@@ -55,7 +55,8 @@ struct Round {
 
 pub(crate) async fn run(context: &Context) {
     let interval = context.settings.garbage_interval.max(INTERVAL_MIN);
-    let (mut wait, mut before) = (interval, Round::default());
+    let mut wait = interval;
+    let mut before = Round::default();
     loop {
         tokio::select! {
             () = tokio::time::sleep(if before.next.is_empty() { wait } else { Duration::ZERO }) => {}

@@ -15,13 +15,16 @@ use crate::context::Context;
 const LOOK: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(context: &Context) {
-    let (mut watch, limits, began) = (Watch::default(), context.settings.limits(), Instant::now());
+    let mut watch = Watch::default();
+    let limits = context.settings.limits();
+    let began = Instant::now();
     loop {
         context.until_it_works().await;
         // An old map is worse than none: after a long gap between maps, the times of disks start over.
         if let Some(map) = seen(context).await {
             let now = Time(u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX));
-            let (disks, empty) = (Disks::of(&map), context.empty());
+            let disks = Disks::of(&map);
+            let empty = context.empty();
             let gone = |id: BlockServiceId| disks.presence(id) == Presence::Gone && !empty.contains(&id);
             let given_up = disks.to_be_emptied().filter(|&id| gone(id)).collect();
             let verdict = gate::write_offs(&mut watch, &map, &given_up, &in_force(limits, &map), now);

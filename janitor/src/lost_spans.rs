@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn what_is_new_is_named_and_not_more_than_fits_a_line() {
-        let (mut before, mut now) = (LostSpans::default(), LostSpans::default());
+        let mut before = LostSpans::default();
+        let mut now = LostSpans::default();
         before.insert(key(1, 0));
         now.extend(&before);
         assert_eq!(now.new_since(&before), (0, BTreeSet::new()));

@@ -127,7 +127,8 @@ mod tests {
 
     #[test]
     fn tasks_are_told_with_their_rate_until_they_are_over() {
-        let (board, second) = (Board::default(), 1_000_000_000);
+        let board = Board::default();
+        let second = 1_000_000_000;
         board.update(Kind::JanitorTaskRepair, 7, Time(second), |task| task.bytes_total = 100_000);
         board.update(Kind::JanitorTaskRepair, 7, Time(2 * second), |task| task.bytes_done = 50_000);
         board.say(Kind::JanitorTaskScrub, 0, Time(2 * second), "a\nb");

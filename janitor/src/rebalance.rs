@@ -46,8 +46,8 @@ async fn carry_out(
     share: Share,
     cursor: &mut Cursor,
 ) -> Result<(), ClientError> {
-    let (mut choice, mut unanswered) =
-        (Choice::new(plan, share, cursor, context.now()), Unanswered::default());
+    let mut choice = Choice::new(plan, share, cursor, context.now());
+    let mut unanswered = Unanswered::default();
     while let Some((shard, after)) = choice.next_page() {
         let listed = choose_in_page(context, plan.from, shard, after, &mut choice).await;
         if unanswered.note(shard, listed).is_none() {

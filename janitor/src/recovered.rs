@@ -12,7 +12,8 @@ pub(crate) async fn run(context: &Context) {
         context.unsure.notified().await;
         match context.client.fsck_with_loans(|_| {}).await {
             Ok((report, loans)) => {
-                let (restored, findings) = (loans.restored, report.findings.len());
+                let restored = loans.restored;
+                let findings = report.findings.len();
                 tracing::info!(restored, findings, "fsck has checked the loans of recovered shards");
             }
             Err(error) => {

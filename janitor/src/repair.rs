@@ -54,10 +54,13 @@ pub(crate) async fn run(context: &Arc<Context>) {
     let mut tallies: BTreeMap<BlockServiceId, Tally> = BTreeMap::new();
     let mut empty: BTreeMap<BlockServiceId, Instant> = BTreeMap::new();
     let mut known: BTreeMap<BlockServiceId, Instant> = BTreeMap::new();
-    let (mut no_room, mut lost) = (NoRoom::default(), LostSpans::default());
-    let (mut pause, mut was_first) = (PAUSE, false);
+    let mut no_room = NoRoom::default();
+    let mut lost = LostSpans::default();
+    let mut pause = PAUSE;
+    let mut was_first = false;
     loop {
-        let (share, disks) = (context.share(), context.disks());
+        let share = context.share();
+        let disks = context.disks();
         let has_left = std::mem::replace(&mut was_first, share.is_first()) && !share.is_first();
         if has_left || share == Share::NONE {
             // Another janitor searches in its place, so what it knows would grow old.
@@ -317,7 +320,8 @@ impl Round {
         &self,
         services: &[BlockServiceId],
     ) -> (Vec<BlockServiceId>, Result<(), ClientError>) {
-        let (mut nothing_on, mut unanswered) = (Vec::new(), Unanswered::default());
+        let mut nothing_on = Vec::new();
+        let mut unanswered = Unanswered::default();
         for &service in services {
             let mut search = Search::new(self.share);
             let found = |key, span: &Span| self.found(key, span, service);

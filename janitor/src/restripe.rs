@@ -131,7 +131,8 @@ pub(crate) async fn run(context: &Context) {
 async fn work(context: &Context, job: &pb::Job) {
     let mut progress = job.progress.clone().unwrap_or(pb::JobProgress { id: job.id, ..Default::default() });
     let cursor = Cursor::decode(progress.cursor.clone()).unwrap_or_default();
-    let (mut pass, mut way) = (cursor.pass(), cursor.way);
+    let mut pass = cursor.pass();
+    let mut way = cursor.way;
     let top = || Position { directory: job.directory, after: Bytes::new() };
     if way.is_empty() {
         way.push(top());

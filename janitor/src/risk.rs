@@ -25,7 +25,8 @@ const AGAIN: Duration = Duration::from_secs(10);
 const SHARDS_IN_FLIGHT: usize = 8;
 
 pub(crate) async fn run(context: &Context) {
-    let (mut seen, mut due) = (BTreeSet::new(), None::<Instant>);
+    let mut seen = BTreeSet::new();
+    let mut due = None::<Instant>;
     // What the shards had counted when the last whole count began.
     let mut counted = None;
     loop {

@@ -50,11 +50,14 @@ pub(crate) async fn run(context: &Context) {
     }
     let between = |share: Share| (period / 64).clamp(ROUND_MIN, ROUND_MAX * share.per_shard().max(1));
     let mut wait = between(Share::ALL).min(FIRST_MAX);
-    let (mut round, mut last) = (Round::default(), None);
+    let mut round = Round::default();
+    let mut last = None;
     loop {
         tokio::time::sleep(wait).await;
         let share = context.until_it_shares().await;
-        let (began, mut has_failed, mut is_same_share) = (context.now(), false, true);
+        let began = context.now();
+        let mut has_failed = false;
+        let mut is_same_share = true;
         for shard in ShardId::all() {
             pace(context, period);
             if let Err(error) = shard_round(context, shard, period, &mut round).await {
@@ -133,7 +136,8 @@ async fn shard_round(
         let page = context.upkeep.files_of_shard(shard, after, PAGE).await?;
         let Some(last) = page.files.last() else { break };
         after = InodeId(last.file);
-        let (share, now) = (context.share(), context.now());
+        let share = context.share();
+        let now = context.now();
         let due = page.files.iter().filter(|file| round.checks(file, share, period, now));
         let due = due.map(|file| InodeId(file.file)).collect();
         look(context, shard, due, round).await?;
@@ -192,7 +196,8 @@ impl Batch {
     ) -> Result<(), ClientError> {
         let Batch { mut files, blocks, bytes } = std::mem::take(self);
         let mut bad = Vec::new();
-        let (mut blocks, began) = (blocks.into_iter().peekable(), Instant::now());
+        let mut blocks = blocks.into_iter().peekable();
+        let began = Instant::now();
         let disks = context.disks();
         let cost = |block: &pb::ExpectedBlock| {
             if disks.is_bucket(BlockServiceId(block.block_service)) {
@@ -243,7 +248,8 @@ impl Batch {
 /// Logs and counts bad blocks that a scrub has found.
 pub(crate) fn note_bad(blocks: &[pb::BadBlock]) {
     for block in blocks {
-        let (id, service) = (eggs_proto::BlockId(block.block), BlockServiceId(block.block_service));
+        let id = eggs_proto::BlockId(block.block);
+        let service = BlockServiceId(block.block_service);
         tracing::warn!(block = %id, block_service = %service, file = %InodeId(block.file), "scrub found a bad block");
     }
     metrics::counter!("eggs_janitor_bad_blocks_total").increment(blocks.len() as u64);

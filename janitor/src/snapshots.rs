@@ -32,11 +32,14 @@ struct RoundReport {
 }
 
 pub(crate) async fn run(context: &Context) {
-    let (mut done, mut told, mut known) = (None, RoundReport::default(), Vec::new());
+    let mut done = None;
+    let mut told = RoundReport::default();
+    let mut known = Vec::new();
     loop {
         tokio::time::sleep(LOOK).await;
         context.until_it_works().await;
-        let (today, jobs) = (day(context.client.date()), jobs(&context.map.get()));
+        let today = day(context.client.date());
+        let jobs = jobs(&context.map.get());
         if jobs != known {
             (done, known) = (None, jobs);
         }
@@ -81,7 +84,8 @@ async fn round(context: &Context) -> Result<RoundReport, ClientError> {
         loop {
             let page = context.upkeep.directories_of_shard(shard, after, false).await?;
             // After everything that the page tells of. The registry accepts three quarters of the grace; requests take time.
-            let (now, accepted) = (context.client.date(), Duration::from_nanos(context.grace_ns() / 2));
+            let now = context.client.date();
+            let accepted = Duration::from_nanos(context.grace_ns() / 2);
             let reach = (JUST_BEGUN + began.elapsed()).min(accepted);
             for place in &page.directories {
                 if place.keeps_all {

@@ -44,7 +44,8 @@ pub(crate) async fn run(context: &Context) {
 
 /// Ends when this janitor has another share.
 async fn passes(context: &Context, share: Share) {
-    let (mut passes, started) = (Passes::new(context.settings.spread_interval), Instant::now());
+    let mut passes = Passes::new(context.settings.spread_interval);
+    let started = Instant::now();
     let mut next = |ended: Option<(&pb::ShapeCount, Outcome)>| {
         if let Some((count, outcome)) = ended {
             passes.end(count, outcome, started.elapsed());
@@ -82,7 +83,8 @@ fn counts(context: &Context) -> pb::SpanCounts {
 
 /// Ends when the shards count their spans.
 async fn rounds(context: &Context) {
-    let (mut rounds, started) = (Rounds::new(context.settings.spread_interval), Instant::now());
+    let mut rounds = Rounds::new(context.settings.spread_interval);
+    let started = Instant::now();
     let is_needed = || context.map.get().spans.is_none();
     let look = |rounds: &mut Rounds| {
         rounds.see(&context.disks(), started.elapsed());
@@ -198,8 +200,11 @@ struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     async fn new(context: &'a Context, share: Share, shape: Option<&'a pb::Shape>) -> Walk<'a> {
-        let (bad, shards) = (reported(context).await, share.shards().collect());
-        let (after, found, trouble) = (InodeId::NULL, Tally::default(), Unanswered::default());
+        let bad = reported(context).await;
+        let shards = share.shards().collect();
+        let after = InodeId::NULL;
+        let found = Tally::default();
+        let trouble = Unanswered::default();
         Walk {
             context,
             share,
@@ -237,11 +242,14 @@ impl<'a> Walk<'a> {
 
     /// Returns the last file of the page, if others follow.
     async fn page_of(&mut self, shard: ShardId) -> Result<Option<InodeId>, ClientError> {
-        let (context, began) = (self.context, Instant::now());
+        let context = self.context;
+        let began = Instant::now();
         let (files, last) = self.files(shard).await?;
         let spans = stream::iter(files).map(|file| async move { (file, written_spans(context, file).await) });
-        let (mut spans, disks) = (spans.buffer_unordered(FILES_IN_FLIGHT), context.disks());
-        let (mut keys, is_repairing) = (Vec::new(), context.is_repairing());
+        let mut spans = spans.buffer_unordered(FILES_IN_FLIGHT);
+        let disks = context.disks();
+        let mut keys = Vec::new();
+        let is_repairing = context.is_repairing();
         while let Some((file, spans)) = spans.next().await {
             for span in spans? {
                 let refits = better(&span, &disks, &self.bad, 0).is_some();
@@ -282,7 +290,9 @@ impl<'a> Walk<'a> {
     }
 
     async fn spread(&mut self, works: Vec<Work>) {
-        let (context, bad, claims) = (self.context, &self.bad, &self.claims);
+        let context = self.context;
+        let bad = &self.bad;
+        let claims = &self.claims;
         let moves =
             stream::iter(works).map(|work| async move { (work, work.run(context, bad, claims).await) });
         let mut moves = moves.buffer_unordered(context.settings.repairs_in_flight as usize);

@@ -205,7 +205,9 @@ impl Round<'_> {
         policies: &Directory,
     ) -> Result<Option<InodeId>, ClientError> {
         let file = entry.target;
-        let (upkeep, mut waiting, mut seen) = (&self.context.upkeep, vec![file], BTreeSet::new());
+        let upkeep = &self.context.upkeep;
+        let mut waiting = vec![file];
+        let mut seen = BTreeSet::new();
         while let Some(next) = waiting.pop() {
             // A lender with a name follows the policies of its own directory.
             let Some(found) =
@@ -219,10 +221,8 @@ impl Round<'_> {
             if !self.share.has(file) {
                 return Ok(None);
             }
-            let (age, spans) = (
-                self.context.now().since(Time(found.created_at)),
-                present(self.context.client.spans(next).await)?,
-            );
+            let age = self.context.now().since(Time(found.created_at));
+            let spans = present(self.context.client.spans(next).await)?;
             let mut tiers = pb::Tiers::of(policies.policies());
             if self.is_spared(next, (directory, entry), &spans, age, &tiers).await? {
                 tiers.local_ns = None;

@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn the_fields_of_a_received_message_share_its_buffer() {
-        let (certificate, data) = (Bytes::from_static(b"certificate"), Bytes::from(vec![7; 100]));
+        let certificate = Bytes::from_static(b"certificate");
+        let data = Bytes::from(vec![7; 100]);
         let block = pb::WholeBlock { certificate, data, ..Default::default() };
         let request = pb::WriteBlocksRequest { blocks: vec![block.clone(), block], ..Default::default() };
         let requests = tokio_stream::once(Ok::<_, Status>(request.clone()));

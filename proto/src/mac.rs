@@ -81,7 +81,9 @@ mod tests {
 
     #[test]
     fn every_field_and_kind_changes_the_mac() {
-        let (key, service, block) = ([7; 32], BlockServiceId(1), BlockId(2));
+        let key = [7; 32];
+        let service = BlockServiceId(1);
+        let block = BlockId(2);
         let all = [
             write_certificate(&key, service, block, 3, 4),
             write_certificate(&[8; 32], service, block, 3, 4),

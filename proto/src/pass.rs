@@ -97,7 +97,8 @@ impl Pass {
         let name = head.next()?.to_owned();
         let role = parts.next()?;
         let role = ROLES.into_iter().find(|known| role_name(*known) == role)?;
-        let (number, epoch) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let number = parts.next()?.parse().ok()?;
+        let epoch = parts.next()?.parse().ok()?;
         let grants = parts.next().into_iter().flat_map(|grants| grants.split(','));
         let grants = grants.map(read_grant).collect::<Option<_>>()?;
         let pass = Pass { name, role, number, epoch, grants, ..Pass::default() };

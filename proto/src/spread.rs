@@ -185,7 +185,8 @@ fn places(disks: &[u32], most: u32) -> u64 {
 
 /// How many places `parity` covers, the fullest first. Those that `shared` leaves out have one block.
 fn spare(parity: u32, shared: &[u32]) -> u32 {
-    let (mut left, mut lost) = (parity, 0u32);
+    let mut left = parity;
+    let mut lost = 0u32;
     for &count in shared {
         let Some(rest) = left.checked_sub(count) else { return lost };
         (left, lost) = (rest, lost.saturating_add(1));

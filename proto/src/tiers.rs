@@ -49,7 +49,8 @@ impl pb::Span {
     /// The span as it would be without its blocks on disks. `None`: it has no copy in a bucket.
     pub fn copy(&self) -> Option<pb::Span> {
         let (&pb::Span { offset, size, crc, .. }, copy) = (self, self.blocks.as_ref()?.copy.as_deref()?);
-        let (storage_class, blocks) = (CLASS_CLOUD.into(), Some(copy.clone()));
+        let storage_class = CLASS_CLOUD.into();
+        let blocks = Some(copy.clone());
         Some(pb::Span { offset, size, crc, storage_class, blocks, ..Default::default() })
     }
 
@@ -154,7 +155,9 @@ mod tests {
 
     #[test]
     fn each_word_is_set_and_inherited_by_itself() {
-        let (mut above, mut below, none) = (Policies::default(), Policies::default(), Tiers::default());
+        let mut above = Policies::default();
+        let mut below = Policies::default();
+        let none = Tiers::default();
         change(&mut above, Tiers { cloud_ns: Some(5), local_ns: Some(9), spill: None }, none);
         change(&mut below, Tiers { cloud_ns: Some(NEVER), ..none }, none);
         let both = Tiers::of(&inherit(below.clone(), &above));

@@ -33,7 +33,8 @@ pub fn p99(latencies: &[u64]) -> Option<Duration> {
     let mut rank = requests(latencies) as f64 * 0.99;
     for (bucket, &count) in latencies.iter().enumerate().take(LATENCY_BUCKETS) {
         if count > 0 && rank <= count as f64 {
-            let (low, high) = (lower_bound_us(bucket), lower_bound_us(bucket + 1));
+            let low = lower_bound_us(bucket);
+            let high = lower_bound_us(bucket + 1);
             return Some(Duration::from_micros(low + ((high - low) as f64 * rank / count as f64) as u64));
         }
         rank -= count as f64;

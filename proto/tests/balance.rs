@@ -21,7 +21,8 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Cluster {
-        let (weights, balance) = (vec![0; usize::from(SHARDS)], Balance::default());
+        let weights = vec![0; usize::from(SHARDS)];
+        let balance = Balance::default();
         let mut cluster = Cluster { weights, balance, mean: 0, made: 0, alone: 0, turn: 0 };
         cluster.look();
         cluster
@@ -65,7 +66,8 @@ impl Cluster {
     /// percent.
     fn result(&self, what: &str) -> (f64, u64) {
         let fullest = *self.weights.iter().max().unwrap() as f64;
-        let (uneven, alone) = (fullest * f64::from(SHARDS) / self.made as f64, 100 * self.alone / self.made);
+        let uneven = fullest * f64::from(SHARDS) / self.made as f64;
+        let alone = 100 * self.alone / self.made;
         let used = self.weights.iter().filter(|weight| **weight > 0).count();
         println!("{what}: {uneven:.3} times the mean, {alone} % made alone, {used} shards");
         (uneven, alone)

@@ -42,8 +42,9 @@ fn reserved_places() {
         Some(pb::ReservedLayout { storage_class: 3, data: 1, parity: 2, fitting: None, is_small: false });
     assert_eq!(hex(&pb::StartEden { reserve: layout, ..Default::default() }), "f21506080310011802");
     assert_eq!(hex(&pb::EdenRow { reserved: layout, ..Default::default() }), "f21506080310011802");
-    let (attributes, more, span) =
-        (Some(Default::default()), Some(Default::default()), Some(Default::default()));
+    let attributes = Some(Default::default());
+    let more = Some(Default::default());
+    let span = Some(Default::default());
     let contents = Some(pb::ReservedContents { attributes, more, span });
     assert_eq!(hex(&pb::LinkEden { contents, ..Default::default() }), "f215060a0012001a00");
 }
@@ -90,7 +91,9 @@ fn intents_of_the_coordinator() {
 #[test]
 fn steps_of_an_exchange_and_of_a_path() {
     use pb::write_op::Op;
-    let (transaction, directory, name) = (1, 2, bytes::Bytes::from_static(b"a"));
+    let transaction = 1;
+    let directory = 2;
+    let name = bytes::Bytes::from_static(b"a");
     let steps = [
         Op::Exchange(pb::Exchange {
             directory,

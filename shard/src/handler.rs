@@ -126,8 +126,8 @@ impl Handler {
     async fn answer(&self, mut request: pb::ShardRequest, caller: &Caller) -> Result<Granting, pb::Error> {
         let share = request.share.take();
         let cluster = self.cluster_id.get().copied();
-        let (observe, is_secret) =
-            (|time| self.shell.consensus.observe(time), |secret: &Bytes| self.secret.matches(secret));
+        let observe = |time| self.shell.consensus.observe(time);
+        let is_secret = |secret: &Bytes| self.secret.matches(secret);
         let Admitted { header, shard, op, authorized } = admit(request, cluster, observe, caller, is_secret)?;
         let office = self.secret.gate().ticket_key().office(caller);
         let reach = office.reach(op.needs().role, &header.tickets).filter(|_| !authorized).map(Arc::new);
@@ -262,7 +262,8 @@ impl Handler {
         let admission = Arc::new(OnceLock::new());
         let lacking = Arc::new(OnceLock::new());
         let prepare = {
-            let (cluster, admission) = (Arc::clone(&cluster), Arc::clone(&admission));
+            let cluster = Arc::clone(&cluster);
+            let admission = Arc::clone(&admission);
             let readers = Arc::clone(&self.readers);
             let credit = Arc::clone(&self.credit);
             let lacking = Arc::clone(&lacking);
@@ -289,7 +290,8 @@ impl Handler {
             }
         };
         let session = SessionId(header.session);
-        let (consensus, group) = (&self.shell.consensus, GroupId::from(shard));
+        let consensus = &self.shell.consensus;
+        let group = GroupId::from(shard);
         let applied = if is_bulk {
             self.shell.agreed(group, consensus.write_bulk(group, session, header.sequence, prepare)).await?
         } else {

@@ -162,9 +162,11 @@ impl Readers {
         op: pb::AwaitRecall,
         reach: Option<Arc<pb::Reach>>,
     ) -> Result<Answer, pb::Error> {
-        let (group, op) = (GroupId::from(shard), Arc::new(op));
+        let group = GroupId::from(shard);
+        let op = Arc::new(op);
         let renew = {
-            let (readers, op) = (Arc::clone(self), Arc::clone(&op));
+            let readers = Arc::clone(self);
+            let op = Arc::clone(&op);
             move |views: &Views<'_>, _| readers.renew(views, shard, &op, reach.as_deref())
         };
         let kept = shell.agreed(group, shell.consensus.read_briefly(vec![group], renew)).await??;

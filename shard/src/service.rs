@@ -49,7 +49,8 @@ impl StoreService for Service {
         let leases = Arc::new(Leases::new());
         let readers = Arc::new(Readers::new());
         let on_event = {
-            let (leases, readers) = (Arc::clone(&leases), Arc::clone(&readers));
+            let leases = Arc::clone(&leases);
+            let readers = Arc::clone(&readers);
             move |event| {
                 readers.on_event(&event);
                 leases.on_event(event);
@@ -253,7 +254,8 @@ impl Service {
         });
         let mut writes = JoinSet::new();
         for (shard, command) in commands.await? {
-            let (consensus, command) = (consensus.clone(), Bytes::from(command.encode_to_vec()));
+            let consensus = consensus.clone();
+            let command = Bytes::from(command.encode_to_vec());
             writes.spawn(async move {
                 let written = consensus.write(shard.into(), SessionId(0), 0, move |_, _| Ok(command));
                 tokio::time::timeout(EXPIRY_INTERVAL, written).await

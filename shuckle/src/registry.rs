@@ -175,7 +175,8 @@ impl Registry {
         request: pb::RegistryRequest,
         extensions: &Extensions,
     ) -> Result<Answer, pb::Error> {
-        let (caller, operation) = (caller_of(extensions), request.op.as_ref().map_or("none", operation_name));
+        let caller = caller_of(extensions);
+        let operation = request.op.as_ref().map_or("none", operation_name);
         metrics::counter!("eggs_shuckle_requests_total", "op" => operation).increment(1);
         let passed_on = request.header.as_ref().is_some_and(|header| header.passed_on);
         let observe = |time| {
@@ -364,7 +365,8 @@ impl Registry {
 
     /// An access key for a gateway, with a pass of its user.
     async fn access_key(&self, op: pb::GetAccessKey) -> Result<Answer, pb::Error> {
-        let (secret, epoch) = (self.inner.secret.to_array(), self.inner.secret.gate().access().epoch);
+        let secret = self.inner.secret.to_array();
+        let epoch = self.inner.secret.gate().access().epoch;
         let health = Arc::clone(&self.inner.health);
         let read = move |views: &Views<'_>, time: Time| {
             let answer = eggs_shuckle_core::get_access_key(views.get(GROUP)?, &op, &secret, epoch);
@@ -406,7 +408,8 @@ impl Registry {
         &self,
         op: pb::ClusterMap,
     ) -> impl Fn(&Views<'_>, Time) -> Option<Result<Arc<SharedMap>, TableError>> + Send + use<> {
-        let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
+        let health = Arc::clone(&self.inner.health);
+        let stopwatch = self.inner.stopwatch;
         move |views, _| {
             let view = views.get(GROUP)?;
             let mut health = health.lock();
@@ -439,7 +442,8 @@ impl Registry {
         let write = self.in_log(write, &op).await?;
         let sets_replicas = matches!(op, Op::SetReplicas(_));
         let changes_areas = matches!(op, Op::SetGrant(_) | Op::FinishArea(_) | Op::ChangeHandover(_));
-        let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
+        let health = Arc::clone(&self.inner.health);
+        let stopwatch = self.inner.stopwatch;
         let date = self.inner.shell.consensus.deadline_date();
         let prepare = move |view: &dyn Table, time: Time| {
             let failed = |error| encode(Answer::Error(storage(&error)));
@@ -492,7 +496,8 @@ impl Registry {
         if write == WriteId::NONE {
             return Ok(write);
         }
-        let (op, secret) = (op.clone(), self.inner.secret.to_array());
+        let op = op.clone();
+        let secret = self.inner.secret.to_array();
         let read = move |views: &Views<'_>, _| {
             views.local(GROUP).map_or(Ok(WriteId::NONE), |view| write.in_log(view, &op, &secret))
         };
@@ -533,7 +538,8 @@ impl Registry {
         if !self.leads() {
             return Ok(());
         }
-        let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
+        let health = Arc::clone(&self.inner.health);
+        let stopwatch = self.inner.stopwatch;
         let epoch = self.inner.secret.gate().access().epoch;
         let date = self.inner.shell.consensus.deadline_date();
         let prepare = move |view: &dyn Table, time: Time| {

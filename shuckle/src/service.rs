@@ -187,7 +187,8 @@ impl Service {
             let secret = secret(&config, &peers)?;
             peers.connect(&secret);
             let stopwatch = Stopwatch::start();
-            let (patience, replace_after) = (config.patience, config.replace_after);
+            let patience = config.patience;
+            let replace_after = config.replace_after;
             let next_patience = Arc::new(Mutex::new(patience));
             let current = Arc::clone(&next_patience);
             let begin =
@@ -237,7 +238,8 @@ impl Service {
 
     /// Continues with the contents of the directory.
     async fn begin(&self) -> Result<(), OpenError> {
-        let (handle, cluster) = (self.store.handle(), self.registry.cluster());
+        let handle = self.store.handle();
+        let cluster = self.registry.cluster();
         let status = handle.status().await.into_iter().find(|status| status.group == GROUP);
         let Some(status) = status else {
             return match cluster {
@@ -391,7 +393,8 @@ impl Service {
 
     /// Whether this daemon works. This is not about the cluster, because a failing /healthz restarts the daemon.
     pub fn health(&self) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
-        let (failed, store) = (Arc::clone(&self.failed), Arc::downgrade(&self.store));
+        let failed = Arc::clone(&self.failed);
+        let store = Arc::downgrade(&self.store);
         move || {
             if failed.load(Ordering::Relaxed) {
                 return Err("failed".to_owned());
@@ -458,8 +461,8 @@ impl Service {
         if !self.peers.listed {
             // This is right for a host that is added to a cluster. But if no peer recognises itself in the list, none
             // founds a cluster.
-            let (address, peers) =
-                (&self.advertised, self.peers.addresses().cloned().collect::<Vec<_>>().join(", "));
+            let address = &self.advertised;
+            let peers = self.peers.addresses().cloned().collect::<Vec<_>>().join(", ");
             tracing::warn!(
                 address,
                 peers,

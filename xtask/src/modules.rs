@@ -53,7 +53,8 @@ fn wrong_in(sources: &Sources) -> BTreeSet<String> {
         let homes = [name].into_iter().chain(exported.into_iter().flatten().map(String::as_str));
         homes.map(str::to_owned).find(|home| sources.contains_key(home))
     };
-    let (mut graph, mut wrong) = (Graph::new(), BTreeSet::new());
+    let mut graph = Graph::new();
+    let mut wrong = BTreeSet::new();
     for (module, text) in sources.iter().filter(|(module, _)| !module.is_empty()) {
         let from: Vec<&str> = module.split("::").collect();
         for path in paths(text) {
@@ -98,7 +99,9 @@ fn paths(text: &str) -> Vec<Vec<String>> {
     let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
     let code = code.join("\n") + "\n";
     // `open` has what stands before each brace that is open.
-    let (mut found, mut path, mut open) = (Vec::new(), String::new(), Vec::<String>::new());
+    let mut found = Vec::new();
+    let mut path = String::new();
+    let mut open = Vec::<String>::new();
     for letter in code.chars() {
         if letter.is_alphanumeric() || matches!(letter, '_' | ':') {
             path.push(letter);

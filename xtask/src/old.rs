@@ -63,7 +63,8 @@ pub fn releases() -> Result<Vec<Release>> {
     let changelog = std::fs::read_to_string(root().join("CHANGELOG.md")).context("CHANGELOG.md")?;
     let releases = changelog.lines().filter_map(|line| {
         let mut cells = line.strip_prefix('|')?.split('|').map(|cell| cell.trim().to_owned());
-        let (name, commit) = (cells.next()?, cells.next()?);
+        let name = cells.next()?;
+        let commit = cells.next()?;
         (commit.len() >= 7 && commit.bytes().all(|byte| byte.is_ascii_hexdigit()))
             .then_some(Release { name, commit })
     });
@@ -101,7 +102,8 @@ fn resolve(commit: &str) -> Result<String> {
 }
 
 fn build(commit: &str, profile: Profile, folder: &Path, place: &Path) -> Result<()> {
-    let (source, target) = (folder.join("source"), folder.join("target"));
+    let source = folder.join("source");
+    let target = folder.join("target");
     std::fs::create_dir_all(folder)?;
     // One that was interrupted goes on with the dependencies that it has compiled.
     let archive = folder.join("source.tar");

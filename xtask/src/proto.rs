@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn the_code_of_the_messages_is_what_their_files_give() {
-        let (path, now) = (root().join(CODE), compiled());
+        let path = root().join(CODE);
+        let now = compiled();
         if std::env::var_os(WRITE).is_some() {
             std::fs::write(&path, &now).unwrap();
         }

@@ -36,7 +36,9 @@ impl Bucket {
     #[doc(hidden)]
     pub fn upload_described(&self, path: &str, size: u64, description: Description) -> Result<Upload> {
         self.address.path(path)?;
-        let (bucket, path, sending) = (self.clone(), path.to_owned(), JoinSet::new());
+        let bucket = self.clone();
+        let path = path.to_owned();
+        let sending = JoinSet::new();
         Ok(Upload {
             bucket,
             path,
@@ -150,7 +152,8 @@ impl Upload {
         let multipart = match &mut self.multipart {
             Some(multipart) => multipart,
             none => {
-                let (bucket, path) = (&self.bucket, self.bucket.address.path(&self.path)?);
+                let bucket = &self.bucket;
+                let path = self.bucket.address.path(&self.path)?;
                 let PutOptions { tags, attributes, extensions, .. } = self.description.options();
                 let options = PutMultipartOptions { tags, attributes, extensions };
                 none.insert(

@@ -166,7 +166,8 @@ impl EventLoop {
     /// Waits until there is something to do. Meanwhile callers may read ([`IdleState`]). `None` would mean that another
     /// thread has taken the state, which none does.
     pub(crate) fn wait(mut self: Box<Self>, idle: &IdleState, pulse: &Pulse) -> Option<(Box<Self>, Notices)> {
-        let (until, shared) = (self.wait_until(), Arc::clone(&self.shared));
+        let until = self.wait_until();
+        let shared = Arc::clone(&self.shared);
         let mut requests = std::mem::take(&mut self.requests);
         idle.leave(self);
         let notices = pulse.waiting(|| shared.inbox.take(&mut requests, until));
@@ -377,7 +378,8 @@ impl EventLoop {
     // ---- the turn ----
 
     fn begin_turn(&mut self) -> Result<HalfTurn, GroupError> {
-        let (started, now) = (Instant::now(), self.now());
+        let started = Instant::now();
+        let now = self.now();
         let (early, begun) =
             self.replicas.begin_turn(now, &mut sending(&mut self.outbox, &mut self.unsent))?;
         self.start_jobs()?;
@@ -495,7 +497,8 @@ impl EventLoop {
             return;
         }
         self.gauges_at = Some(Instant::now());
-        let (mut groups, mut asleep) = (0, 0);
+        let mut groups = 0;
+        let mut asleep = 0;
         for status in self.replicas.groups().filter_map(|id| self.replicas.status(id)) {
             groups += 1;
             asleep += usize::from(status.asleep);

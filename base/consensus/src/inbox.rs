@@ -219,7 +219,8 @@ mod tests {
 
     #[test]
     fn mail_ends_the_sleep_of_the_thread() {
-        let (inbox, until) = (Inbox::default(), Instant::now() + FAR);
+        let inbox = Inbox::default();
+        let until = Instant::now() + FAR;
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| inbox.take(&mut VecDeque::new(), Some(until)).mail.len());
             while !inbox.is_asleep() {

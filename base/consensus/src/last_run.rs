@@ -208,7 +208,8 @@ pub(crate) mod tests {
     /// Whether the kernel has the beginning of a file in memory.
     pub(crate) fn is_cached(path: &Path) -> bool {
         let ask = |path: &Path| {
-            let (file, before) = (File::open(path).unwrap(), read_from_disks());
+            let file = File::open(path).unwrap();
+            let before = read_from_disks();
             let read = preadv2(&file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
             // The question itself makes the kernel read the file, and a fast disk answers in time.
             (read, read_from_disks() != before)

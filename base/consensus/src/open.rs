@@ -88,7 +88,8 @@ impl Opener {
     /// Opens the log and the snapshots. The groups of a small store serve when this returns, and those of a large one start in its
     /// turns. `rebuild`: the state is removed and rebuilt, to make room.
     pub(crate) fn open(&self, rebuild: bool) -> Result<Opened, ConsensusError> {
-        let (directory, space) = (&self.options.directory, &self.space);
+        let directory = &self.options.directory;
+        let space = &self.space;
         hook_panics();
         state_files::make_room(space);
         let mut opened = self.open_stores(last_run::can_be_read_back(directory), rebuild);

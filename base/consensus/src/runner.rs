@@ -122,8 +122,10 @@ fn run(
     };
     let failed = |why: String| GroupError { group: GroupId(0), error: StorageError::new(why) };
     let gone = || failed("the state is gone".to_owned());
-    let (mut is_stopping, mut rebuild) = (false, false);
-    let (mut soon_until, mut healed_until) = (Instant::now(), Instant::now());
+    let mut is_stopping = false;
+    let mut rebuild = false;
+    let mut soon_until = Instant::now();
+    let mut healed_until = Instant::now();
     let pulse = Pulse::of_this_thread();
     event_loop.begin(roles);
     let worked = loop {

@@ -224,7 +224,8 @@ impl Shared {
         if repeat {
             followed.repeated_at = Some(Instant::now());
         }
-        let (mut found, mut want) = (BTreeMap::new(), BTreeMap::new());
+        let mut found = BTreeMap::new();
+        let mut want = BTreeMap::new();
         for (id, place) in known {
             let said = said_of(place);
             if (!repeat && followed.groups.get(&id) == Some(&said)) || !self.knows.lock()(id) {

@@ -264,7 +264,8 @@ impl SledState {
         id: GroupId,
         work: impl FnOnce() -> Result<Done, StorageError> + Send + 'static,
     ) -> Result<(), StorageError> {
-        let (reporter, wake) = (self.reporter.clone(), Arc::clone(&self.common.wake));
+        let reporter = self.reporter.clone();
+        let wake = Arc::clone(&self.common.wake);
         UPKEEP.run(move || {
             let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
             let done =

@@ -247,7 +247,8 @@ impl SnapshotStore for SnapshotFiles {
             self.remove_incoming(group, None)?;
         }
         // Only a snapshot can tell a replica that is behind of what was removed.
-        let (more, replaced) = (bytes.len() as u64, bytes_below(&self.path(group)).max(SMALL_BYTES));
+        let more = bytes.len() as u64;
+        let replaced = bytes_below(&self.path(group)).max(SMALL_BYTES);
         if !self.space.look().has_room(more, offset.saturating_add(more) <= replaced) {
             return Err(StorageError::new("no room for a snapshot"));
         }
@@ -400,7 +401,8 @@ fn move_into_place(meta: &SnapshotMeta, from: &Path, to: &Path) -> Result<(), St
         && there.index > meta.index
     {
         remove_file(from)?;
-        let (index, newer) = (meta.index, there.index);
+        let index = meta.index;
+        let newer = there.index;
         let what = format!("{}: a snapshot at {index} came after one at {newer}", to.display());
         return Err(StorageError::new(what));
     }

@@ -34,7 +34,8 @@ async fn groups_at_rest_cost_almost_nothing() {
     // First the state is written to files, and on a busy machine a late heartbeat wakes groups. Stores that do not rest have no
     // quiet second at all.
     eventually("a second is quiet", async || {
-        let (began, before) = (Instant::now(), wake_ups());
+        let began = Instant::now();
+        let before = wake_ups();
         tokio::time::sleep(10 * TICK).await;
         // Threads come and go meanwhile.
         let woken: u64 = wake_ups().iter().map(|(thread, now)| now - before.get(thread).unwrap_or(&0)).sum();

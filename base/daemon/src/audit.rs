@@ -72,7 +72,8 @@ fn refused_about(caller: &Caller, operation: &str, object: impl FnOnce() -> Stri
     if is_due(&mut REFUSED.lock(), user, Instant::now()) {
         let object = object();
         // Strangers choose these words.
-        let (operation, object) = (shortened(operation), cut(&object));
+        let operation = shortened(operation);
+        let object = cut(&object);
         tracing::warn!(target: "audit", user, role, operation, object, "audit: refused");
     }
 }
@@ -171,7 +172,8 @@ mod tests {
 
     #[test]
     fn refusals_do_not_flood_the_log() {
-        let (mut refused, now) = (BTreeMap::new(), Instant::now());
+        let mut refused = BTreeMap::new();
+        let now = Instant::now();
         assert!(is_due(&mut refused, "ann", now) && is_due(&mut refused, "bob", now));
         assert!(!is_due(&mut refused, "ann", now + REFUSALS_EVERY / 2));
         assert!(is_due(&mut refused, "ann", now + REFUSALS_EVERY));

@@ -125,7 +125,8 @@ fn missing_arguments(
         |one: &Arg, other: &Arg| one == other || command.get_arg_conflicts_with(one).contains(&other);
     let mut arguments = Vec::new();
     for arg in settings(command).filter(|arg| !arg.is_hide_set()) {
-        let (id, long) = (arg.get_id().as_str(), arg.get_long().unwrap_or_default());
+        let id = arg.get_id().as_str();
+        let long = arg.get_long().unwrap_or_default();
         let mut flags = settings(command);
         let is_overridden =
             flags.any(|flag| is_given(flag) && (rules_out(flag, arg) || rules_out(arg, flag)));

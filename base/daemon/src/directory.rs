@@ -79,7 +79,8 @@ impl DataDirectory {
                 return Err(error(Problem::TooSmall));
             }
             None => {
-                let (version, store) = (FORMAT_VERSION_MIN, new_store().map_err(io)?);
+                let version = FORMAT_VERSION_MIN;
+                let store = new_store().map_err(io)?;
                 let format = Format { version, kind: kind.to_owned(), cluster: None, store };
                 write_format(path, &format).map_err(io)?;
                 sync_parent(path).map_err(io)?;
@@ -157,7 +158,8 @@ impl DataDirectory {
     /// # Errors
     /// If something cannot be moved or written. The next opening or call continues where this one ended.
     pub fn put_aside(&mut self) -> Result<PathBuf, DirectoryError> {
-        let (aside, path) = (self.aside(), self.path.clone());
+        let aside = self.aside();
+        let path = self.path.clone();
         let io = |source| DirectoryError { path: path.clone(), problem: Problem::Io(source) };
         std::fs::create_dir_all(&aside).map_err(io)?;
         // If this is interrupted from here on, the next opening finishes it.
@@ -348,7 +350,10 @@ fn decode(bytes: &[u8]) -> Result<Format, Problem> {
     let mut field = |name: &str| {
         lines.next().and_then(|line| line.strip_prefix(name)?.strip_prefix(' ')).ok_or(Problem::Damaged)
     };
-    let (kind, cluster, store, crc) = (field("kind")?, field("cluster")?, field("store")?, field("crc")?);
+    let kind = field("kind")?;
+    let cluster = field("cluster")?;
+    let store = field("store")?;
+    let crc = field("crc")?;
     let body = text.rfind("crc ").and_then(|at| text.get(..at)).ok_or(Problem::Damaged)?;
     let expected = crc32fast::hash(body.as_bytes());
     if u32::from_str_radix(crc, 16) != Ok(expected) {

@@ -42,7 +42,8 @@ struct Known {
 
 impl Gate {
     pub(crate) fn new(secret: &[u8; 32], file: Option<Arc<Path>>, owner: Option<u32>) -> Gate {
-        let (trust, key) = (Trust::of_secret(secret).owned_by(owner), pass::key(secret));
+        let trust = Trust::of_secret(secret).owned_by(owner);
+        let key = pass::key(secret);
         Gate {
             trust,
             key,

@@ -130,7 +130,8 @@ fn user_of(answer: &[u8]) -> Option<u32> {
     let number = |at: usize| Some(u32::from_ne_bytes(*answer.get(at..)?.first_chunk()?));
     let kind = u16::from_ne_bytes(*answer.get(4..)?.first_chunk()?);
     let is_connected = kind == SOCK_DIAG_BY_FAMILY && answer.get(17) == Some(&TCP_ESTABLISHED);
-    let (user, inode) = (number(80)?, number(84)?);
+    let user = number(80)?;
+    let inode = number(84)?;
     (is_connected && inode != 0).then_some(user)
 }
 
@@ -147,7 +148,8 @@ mod tests {
             let port = listener.local_addr().unwrap().port();
             let client = TcpStream::connect((connect, port)).unwrap();
             let (server, _) = listener.accept().unwrap();
-            let (own, other) = (server.local_addr().unwrap(), server.peer_addr().unwrap());
+            let own = server.local_addr().unwrap();
+            let other = server.peer_addr().unwrap();
             assert_eq!(peer_user(own, other).unwrap(), Some(me), "{listen}");
             // There is no socket with these ends, and then one that is closed.
             assert_eq!(peer_user(other, other).unwrap(), None);

@@ -78,7 +78,8 @@ impl Registry {
             if let Some(ours) = expected.filter(|&ours| ours != theirs) {
                 return Err(JoinError::AnotherCluster { address, theirs, ours });
             }
-            let (wanted, level) = (hello.replicas.max(1), hello.level);
+            let wanted = hello.replicas.max(1);
+            let level = hello.level;
             Ok(Registry { replicas, cluster: theirs, wanted, level })
         })
     }

@@ -217,7 +217,8 @@ fn mark(path: &Path) -> io::Result<()> {
     let (Some((first, at)), Some(_)) = (letters.next(), letters.next()) else {
         return Err(io::Error::other("its digits have too few letters"));
     };
-    let (mut file, mut present) = (OpenOptions::new().read(true).write(true).open(path)?, Vec::new());
+    let mut file = OpenOptions::new().read(true).write(true).open(path)?;
+    let mut present = Vec::new();
     file.read_to_end(&mut present)?;
     if present != text {
         return Err(io::Error::other("it has changed just now"));
@@ -229,7 +230,8 @@ fn mark(path: &Path) -> io::Result<()> {
 
 fn is_marked(text: &[u8]) -> bool {
     let mut letters = text.iter().filter(|byte| byte.is_ascii_alphabetic()).map(u8::is_ascii_uppercase);
-    let (first, second) = (letters.next(), letters.next());
+    let first = letters.next();
+    let second = letters.next();
     second.is_some() && first != second
 }
 
@@ -338,7 +340,8 @@ mod tests {
     fn a_copy_of_the_secret_says_that_the_cluster_is_closed() {
         let digits = "05ea".repeat(16);
         for text in [format!("{digits}\n"), format!(" {}", digits.to_uppercase())] {
-            let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            let first = tempfile::tempdir().unwrap();
+            let second = tempfile::tempdir().unwrap();
             let path = written(first.path(), &text);
             let secret = Secret::load(&path).unwrap();
             assert!(!secret.gate().is_closed());

@@ -157,7 +157,8 @@ impl Routes {
     /// `cluster` may still be empty.
     #[must_use]
     pub fn encrypted(self, secret: &Secret, cluster: &Arc<OnceLock<ClusterId>>, advertised: &str) -> Self {
-        let (secret, cluster) = (secret.clone(), Arc::clone(cluster));
+        let secret = secret.clone();
+        let cluster = Arc::clone(cluster);
         Routes { member: Some(Member { secret, cluster, advertised: advertised.to_owned() }), ..self }
     }
 }
@@ -223,7 +224,8 @@ fn serve_routes(listener: TcpListener, routes: Routes, stop: CancellationToken) 
             };
             match accepted {
                 Ok((stream, slot)) => {
-                    let (port, stop) = (Arc::clone(&port), stop.clone());
+                    let port = Arc::clone(&port);
+                    let stop = stop.clone();
                     connections.spawn(async move {
                         port.serve(stream, stop).await;
                         drop(slot);
@@ -305,10 +307,12 @@ async fn serve_http(stream: Socket, connection: Connection, preface: Instant, st
     let io = TokioIo::new(InspectReader::new(stream, move |bytes: &[u8]| {
         counted.fetch_add(bytes.len(), Ordering::Relaxed);
     }));
-    let (builder, connection) = (builder(), connection.until(stop.clone()));
+    let builder = builder();
+    let connection = connection.until(stop.clone());
     let mut served = pin!(builder.serve_connection(io, connection));
     let mut preface = pin!(tokio::time::sleep_until(preface));
-    let (mut greeted, mut stopping) = (false, false);
+    let mut greeted = false;
+    let mut stopping = false;
     loop {
         tokio::select! {
             result = served.as_mut() => {

@@ -158,7 +158,8 @@ impl Reader {
         }
         let mut message = BytesMut::new();
         self.fill(&mut message, PREFIX_BYTES).await?;
-        let (is_compressed, length) = (message.get_u8() != 0, message.get_u32() as usize);
+        let is_compressed = message.get_u8() != 0;
+        let length = message.get_u32() as usize;
         if is_compressed || length > MESSAGE_BYTES_MAX {
             return Err(Status::out_of_range("a message is compressed or too long"));
         }

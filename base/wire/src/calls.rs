@@ -112,7 +112,8 @@ impl Calls {
         let (requests, mut unsent) = mpsc::channel(STREAM_CALLS_MAX);
         let stream = Stream { requests, waiting: Arc::default(), pass };
         let mut grpc = Grpc::new(self.0.channel.clone()).max_decoding_message_size(2 * MESSAGE_BYTES_MAX);
-        let (path, waiting) = (PathAndQuery::from_static(self.0.path), Arc::clone(&stream.waiting));
+        let path = PathAndQuery::from_static(self.0.path);
+        let waiting = Arc::clone(&stream.waiting);
         self.0.runtime.spawn(async move {
             let requests = Request::new(stream::poll_fn(move |context| unsent.poll_recv(context)));
             grpc.ready().await.ok()?;

@@ -112,7 +112,9 @@ fn channel(
     let traffic = Arc::default();
     let counted = Arc::clone(&traffic);
     let connector = service_fn(move |uri: Uri| {
-        let (tcp, trust, silence) = (tcp.clone(), trust.clone(), silence.clone());
+        let tcp = tcp.clone();
+        let trust = trust.clone();
+        let silence = silence.clone();
         let traffic = Arc::clone(&counted);
         async move {
             let began = silence.begin()?;

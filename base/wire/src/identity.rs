@@ -91,8 +91,10 @@ impl PublicKeyData for Authority {
 
 impl SigningKey for Authority {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        let (random, private) = (SystemRandom::new(), self.key.to_bytes());
-        let (algorithm, public) = (&ECDSA_P256_SHA256_ASN1_SIGNING, self.public.as_bytes());
+        let random = SystemRandom::new();
+        let private = self.key.to_bytes();
+        let algorithm = &ECDSA_P256_SHA256_ASN1_SIGNING;
+        let public = self.public.as_bytes();
         let key = EcdsaKeyPair::from_private_key_and_public_key(algorithm, &private, public, &random)
             .map_err(|_| rcgen::Error::RemoteKeyError)?;
         let signature = key.sign(&random, message).map_err(|_| rcgen::Error::RingUnspecified)?;

@@ -77,7 +77,8 @@ mod tests {
         let channel = connect(&address, &purpose, None).unwrap().or_inside(&address);
         let call = || channel.clone().oneshot(Request::new(Body::empty()));
 
-        let (mut calls, answered) = (port.try_recv().unwrap(), tokio::spawn(call()));
+        let mut calls = port.try_recv().unwrap();
+        let answered = tokio::spawn(call());
         let (_, caller) = calls.recv().await.unwrap();
         caller.send(Response::builder().status(204).body(Body::empty()).unwrap()).unwrap();
         assert_eq!(answered.await.unwrap().unwrap().status(), 204);

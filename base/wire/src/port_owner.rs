@@ -22,7 +22,8 @@ const LOOKS_MAX: u32 = 10;
 /// Checks that the other end of a connection is on another host, or belongs to a user who can read the secret anyway: the user of this
 /// process, root, or the owner of the secret's file.
 pub(crate) async fn check(stream: &TcpStream, secret_owner: Option<u32>) -> io::Result<()> {
-    let (own, other) = (stream.local_addr()?, stream.peer_addr()?);
+    let own = stream.local_addr()?;
+    let other = stream.peer_addr()?;
     let is_here = is_local(stream) || is_of_this_host(other);
     let trusted = [Some(rustix::process::geteuid().as_raw()), Some(ROOT), secret_owner];
     let refused = |who: &str| {
@@ -52,7 +53,8 @@ fn is_of_this_host(address: SocketAddr) -> bool {
 
 /// The owners of all sockets that connect these ports, at any address. `None`: one has no owner yet.
 fn owners(tables: &str, from: u16, to: u16) -> Option<Vec<u32>> {
-    let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
+    let from = format!(":{from:04X}");
+    let to = format!(":{to:04X}");
     let mut owners = Vec::new();
     for line in tables.lines() {
         let fields: Vec<&str> = line.split_whitespace().collect();

@@ -438,7 +438,8 @@ mod tests {
         let trust = Trust::of_secret(&SECRET);
         let (encrypted, opened) = exchange(&trust, address).await;
         assert_eq!((encrypted.unwrap(), opened), (false, 2));
-        let (waits, shared) = (trust.clone(), trust.clone());
+        let waits = trust.clone();
+        let shared = trust.clone();
         let waits = tokio::spawn(async move { waits.closed().await });
         shared.close();
         waits.await.unwrap();

@@ -46,7 +46,8 @@ impl BrowserCertificate {
     /// # Errors
     /// As [`BrowserCertificate::use_files`].
     pub fn of_files(chain: &Path, key: &Path) -> Result<BrowserCertificate, String> {
-        let (loaded, read_at) = (read(chain, key)?, Instant::now());
+        let loaded = read(chain, key)?;
+        let read_at = Instant::now();
         let source = Source::Operator { chain: chain.to_owned(), key: key.to_owned(), loaded, read_at };
         Ok(BrowserCertificate { source: Mutex::new(source) })
     }

@@ -63,7 +63,9 @@ impl WriteAdmission {
         if !(1..=BLOCK_BYTES_MAX).contains(&start.size) {
             return Err(BlockError::WrongSize);
         }
-        let (key, service, block) = (&identity.key, identity.service, BlockId(start.block));
+        let key = &identity.key;
+        let service = identity.service;
+        let block = BlockId(start.block);
         let expected = mac::write_certificate(key, service, block, start.size, start.crc);
         let fits_reserved_place = || {
             start.size <= RESERVED_BLOCK_BYTES_MAX
@@ -85,7 +87,9 @@ pub fn admit_erase(identity: &Identity, request: &pb::EraseBlock) -> Result<mac:
     if BlockServiceId(request.block_service) != identity.service {
         return Err(BlockError::UnknownBlockService);
     }
-    let (key, service, block) = (&identity.key, identity.service, BlockId(request.block));
+    let key = &identity.key;
+    let service = identity.service;
+    let block = BlockId(request.block);
     if !mac::matches(&mac::erase_certificate(key, service, block), &request.certificate) {
         return Err(BlockError::BadCertificate);
     }
@@ -280,7 +284,8 @@ mod tests {
 
     #[test]
     fn a_reserved_place_takes_any_short_block_and_proves_what_came() {
-        let (key, service) = ([9; 32], BlockServiceId(7));
+        let key = [9; 32];
+        let service = BlockServiceId(7);
         let certificate = mac::reserved_certificate(&key, service, BlockId(5)).to_vec();
         let decide = |block, size| {
             let start = pb::WriteStart { block, certificate: certificate.clone().into(), ..start(size) };

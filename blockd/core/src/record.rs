@@ -272,7 +272,8 @@ static PAGE_SHIFT: [[u32; 256]; 4] = {
     const POLYNOMIAL: u32 = 0xedb8_8320;
     let mut tables = [[0; 256]; 4];
     // The highest bit is x^0. Each lower one is the same, shifted once more.
-    let (mut shifted, mut step) = (1_u32 << 31, 0);
+    let mut shifted = 1_u32 << 31;
+    let mut step = 0;
     let mut of_bits = [0; 32];
     while step < 8 * PAGE_BYTES as usize + 32 {
         if let Some(power) = step.checked_sub(8 * PAGE_BYTES as usize) {
@@ -283,7 +284,8 @@ static PAGE_SHIFT: [[u32; 256]; 4] = {
     }
     let mut entry = 0_usize;
     while entry < 4 * 256 {
-        let (table, byte) = (entry / 256, entry % 256);
+        let table = entry / 256;
+        let byte = entry % 256;
         if byte > 0 {
             let lowest = of_bits[8 * table + byte.trailing_zeros() as usize];
             tables[table][byte] = tables[table][byte & (byte - 1)] ^ lowest;
@@ -499,7 +501,8 @@ mod tests {
             let mut bytes: [u8; RECORD_HEADER_BYTES] = bytes.try_into().unwrap();
             if help {
                 bytes[..8].copy_from_slice(&MAGIC);
-                let (kind, size) = (bytes[10] % 4, bytes[12]);
+                let kind = bytes[10] % 4;
+                let size = bytes[12];
                 bytes[8..16].copy_from_slice(&[3, 0, kind, 0, size, 0, 0, 0]);
                 bytes[16..32].copy_from_slice(&seal().cluster.0);
                 bytes[32..40].copy_from_slice(&seal().service.0.to_le_bytes());

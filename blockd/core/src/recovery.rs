@@ -442,7 +442,9 @@ mod tests {
     fn of_two_copies_a_good_one_stays() {
         let mut copy = Written::default();
         copy.add(4, 1, &contents(1, 5000));
-        let (block, original, newcomer) = (BlockId(1), segment().places[1].1, copy.places[0].1);
+        let block = BlockId(1);
+        let original = segment().places[1].1;
+        let newcomer = copy.places[0].1;
         let cases = [
             // What is known about the original and the copy, and which one stays.
             (Some(true), Some(true), Some(original)),

@@ -262,7 +262,8 @@ mod tests {
     }
 
     fn identity(service: u64) -> BucketIdentity {
-        let (formatted_by, service) = (ClusterId([1; 16]), BlockServiceId(service));
+        let formatted_by = ClusterId([1; 16]);
+        let service = BlockServiceId(service);
         let fingerprint = Some(fingerprint(&key(), service));
         BucketIdentity { formatted_by, service, owner: Owner::first(formatted_by), fingerprint }
     }

@@ -110,10 +110,8 @@ impl Bucket {
         secret: &Secret,
         bucket_key: Option<&BucketKey>,
     ) -> Result<Identity, Unusable> {
-        let (path, buckets) = (
-            self.objects.address().to_string(),
-            map.block_services.iter().filter(|info| flags::is_bucket(info.flags)),
-        );
+        let path = self.objects.address().to_string();
+        let buckets = map.block_services.iter().filter(|info| flags::is_bucket(info.flags));
         let known = buckets.clone().find(|info| info.path == path);
         let service = match known {
             Some(known) => BlockServiceId(known.id),
@@ -257,7 +255,10 @@ impl Bucket {
 
     async fn keep_counting(&self) -> Infallible {
         loop {
-            let (began, mut page, mut pages, mut counted) = (Instant::now(), String::new(), 0, (0, 0));
+            let began = Instant::now();
+            let mut page = String::new();
+            let mut pages = 0;
+            let mut counted = (0, 0);
             while let Ok(listed) = self.list(page).await {
                 pages += 1;
                 counted = listed

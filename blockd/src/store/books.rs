@@ -184,7 +184,8 @@ impl Store {
     fn write_journal(&self, entries: Vec<Entry>, marked: &BTreeSet<u32>) -> Result<(), StoreError> {
         // The new journal has no entries about erased blocks, so their headers must say it. If these cannot be made
         // durable any more, the journal has entries.
-        let (mut failed, mut told) = (BTreeSet::new(), Vec::new());
+        let mut failed = BTreeSet::new();
+        let mut told = Vec::new();
         for &number in marked {
             let Some(segment) = self.segment_if_there(number)? else { continue };
             let result = segment.sync(self);

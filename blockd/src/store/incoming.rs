@@ -272,7 +272,8 @@ impl Streamed {
 
     /// Writes the next bytes of the block, which are at `offset`.
     pub fn write(&mut self, offset: u32, bytes: &[u8]) -> Result<(), StoreError> {
-        let (file, data_at) = (&self.hold.segment.file, self.place.extent().data_at);
+        let file = &self.hold.segment.file;
+        let data_at = self.place.extent().data_at;
         if let Some(direct) = &mut self.direct {
             return direct.write(file, bytes).map_err(io_error("write a block"));
         }

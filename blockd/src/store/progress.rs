@@ -40,7 +40,8 @@ impl Progress {
     pub(super) fn begin(&self, identity: &Identity) {
         let mut opening = self.0.lock();
         if matches!(*opening, Opening::NotBegun) {
-            let (id, key) = (identity.service, identity.key);
+            let id = identity.service;
+            let key = identity.key;
             *opening = Opening::Underway { id, key, answered: Instant::now() };
         }
     }

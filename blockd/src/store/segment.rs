@@ -53,7 +53,8 @@ impl GroupSync {
                 continue;
             }
             state.busy = true;
-            let (together, all) = (state.asked - state.durable, state.asked);
+            let together = state.asked - state.durable;
+            let all = state.asked;
             drop(state);
             let result = file.sync();
             counters.synced(together);
@@ -176,7 +177,8 @@ impl Lane {
         let room = blocks.iter().map(|block| record_bytes_max(block.record.size)).sum();
         let mut slot = self.open.lock();
         let open = Lane::with_room(&mut slot, store, room)?;
-        let (segment, start) = (Arc::clone(&open.segment), open.end);
+        let segment = Arc::clone(&open.segment);
+        let start = open.end;
         let mut places = Vec::with_capacity(blocks.len());
         let mut bytes = Vec::with_capacity(room as usize);
         let mut end = start;
@@ -219,7 +221,8 @@ impl Lane {
     pub fn reserve(&self, store: &Arc<Store>, record: Record) -> Result<(Hold, Location), StoreError> {
         let mut slot = self.open.lock();
         let open = Lane::with_room(&mut slot, store, record_bytes_max(record.size))?;
-        let (segment, offset) = (Arc::clone(&open.segment), open.end);
+        let segment = Arc::clone(&open.segment);
+        let offset = open.end;
         let extent = record.extent(offset);
         let hold = Hold::take(store, &segment);
         let place = Location { segment: segment.number, offset, size: record.size, crc: record.crc };

@@ -63,7 +63,8 @@ fn files_in(disk: &Path) -> usize {
 async fn files_never_change_and_count_as_used_space() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
-    let (longest, short) = (contents(1, FILE_BYTES_MAX), contents(2, 100));
+    let longest = contents(1, FILE_BYTES_MAX);
+    let short = contents(2, 100);
     assert_eq!(list(&daemon).await, [""; 0]);
     assert_eq!(ask(&daemon, Op::Get(name(1))).await, Err(BlockError::UnknownBlock));
     ask(&daemon, delete(&[name(1)])).await.unwrap();

@@ -163,7 +163,8 @@ impl Alone {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let (file, begun) = (folder.join("address"), Instant::now());
+        let file = folder.join("address");
+        let begun = Instant::now();
         let address = loop {
             if let Ok(address) = std::fs::read_to_string(&file) {
                 break address;
@@ -224,7 +225,8 @@ async fn many_clients_of_a_slow_disk_are_told_to_come_back_and_memory_is_bounded
         other.extend(write_many(&clients[0], vec![block]).await.remove(0).ok());
     }
     assert_eq!(other.len(), 3);
-    let (mut written, mut busy) = (0, 0);
+    let mut written = 0;
+    let mut busy = 0;
     while let Some(result) = tasks.join_next().await {
         match result.unwrap() {
             Ok(_) => written += 1,

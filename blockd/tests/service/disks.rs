@@ -381,7 +381,8 @@ async fn what_the_process_lacks_is_not_held_against_a_disk() {
     let faults = Arc::new(Faults::default());
     let options = Options { faults: Some(Arc::clone(&faults)), ..Options::default() };
     let daemon = Daemon::start(vec![DiskConfig { options, ..disk(folder.path()) }]).await;
-    let (identity, bytes) = (identity(folder.path()), contents(1, 1000));
+    let identity = identity(folder.path());
+    let bytes = contents(1, 1000);
     for error in [Errno::MFILE, Errno::NFILE, Errno::NOMEM] {
         let delay = Duration::ZERO;
         faults.set(vec![Fault { on: Doing::Write, file: ".seg", delay, error: Some(error), times: 1 }]);
@@ -401,7 +402,8 @@ async fn a_disk_that_the_process_cannot_open_yet_is_served_later_and_never_lost(
     // The journal is written again when the disk is opened.
     std::fs::remove_file(folder.path().join("journal")).unwrap();
     let faults = Arc::new(Faults::default());
-    let (delay, error) = (Duration::ZERO, Some(Errno::MFILE));
+    let delay = Duration::ZERO;
+    let error = Some(Errno::MFILE);
     let fail = |times| faults.set(vec![Fault { on: Doing::Write, file: "journal", delay, error, times }]);
     fail(u32::MAX);
     let open_max = Some(Duration::from_millis(200));

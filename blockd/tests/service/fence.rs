@@ -26,7 +26,8 @@ async fn a_restore_reads_a_disk_and_takes_it_from_the_old_cluster() {
     let path = folder.path();
     assert_eq!(OfflineDisk::open(path).unwrap_err(), OfflineError::NotADisk);
     let daemon = Daemon::start(vec![disk(path)]).await;
-    let (formatted, bytes) = (identity(path), contents(1, 5000));
+    let formatted = identity(path);
+    let bytes = contents(1, 5000);
     daemon.write(write(&formatted, block(1), &bytes)).await.unwrap();
     assert!(!peek(path).unwrap().has_backup);
     ask(&daemon, put(&name(1), &bytes)).await.unwrap();

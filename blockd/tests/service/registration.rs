@@ -146,13 +146,15 @@ async fn a_disk_lost_before_the_start_is_reported_by_the_id_the_cluster_remember
     let registry = Registry::join(&[address], None, Some(CLUSTER), &stop).await.unwrap();
     let service = open(paths.iter().map(expected).collect());
     let registering = {
-        let (service, stop) = (service.clone(), stop.clone());
+        let service = service.clone();
+        let stop = stop.clone();
         tokio::spawn(async move {
             service.run_registration(&registry, "here".to_owned(), "here:1".to_owned(), stop).await
         })
     };
     let heard = shuckle.hears(|heard| heard.block_services.len() == 2).await;
-    let (lost, well) = (&heard.block_services[0], &heard.block_services[1]);
+    let lost = &heard.block_services[0];
+    let well = &heard.block_services[1];
     assert_eq!((lost.id, lost.key.to_vec()), (a.service.0, a.key.to_vec()));
     assert!(!lost.problem.is_empty());
     assert_eq!((well.id, well.problem.as_str()), (b.service.0, ""));
@@ -176,7 +178,8 @@ async fn a_new_disk_that_hangs_does_not_keep_the_others_from_being_heard_of() {
     let asks = |path| DiskConfig { vacant: eggs_blockd::Vacant::Ask { replaced: Vec::new() }, ..disk(path) };
     let service = open(paths.iter().map(asks).collect());
     let registering = {
-        let (service, stop) = (service.clone(), stop.clone());
+        let service = service.clone();
+        let stop = stop.clone();
         tokio::spawn(async move {
             service.run_registration(&registry, "here".to_owned(), "here:1".to_owned(), stop).await
         })
@@ -220,7 +223,8 @@ async fn a_disk_that_the_cluster_refuses_is_not_served_and_the_others_are() {
     let stop = CancellationToken::new();
     let registry = Registry::join(&[address], None, Some(CLUSTER), &stop).await.unwrap();
     let registering = {
-        let (service, stop) = (daemon.service.clone(), stop.clone());
+        let service = daemon.service.clone();
+        let stop = stop.clone();
         tokio::spawn(async move {
             service.run_registration(&registry, "here".to_owned(), "here:1".to_owned(), stop).await
         })

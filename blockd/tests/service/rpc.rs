@@ -21,7 +21,8 @@ async fn blocks_go_in_come_out_and_are_erased() {
         let proven = daemon.write(write(&identity, block(n), &bytes)).await;
         assert_eq!(proven, Ok(proof(&identity, block(n), &bytes)));
         assert_eq!(daemon.fetch(&identity, block(n), 0, length as u32).await, Ok(bytes.clone()));
-        let (from, to) = (length / 3, length - length / 4);
+        let from = length / 3;
+        let to = length - length / 4;
         let part = daemon.fetch(&identity, block(n), from as u32, (to - from) as u32).await;
         assert_eq!(part, Ok(bytes.slice(from..to)));
         assert_eq!(daemon.fetch(&identity, block(n), length as u32, 0).await, Ok(Bytes::new()));
@@ -262,7 +263,8 @@ async fn many_at_once_do_not_disturb_each_other() {
     let identities = paths.each_ref().map(identity);
     let mut tasks = tokio::task::JoinSet::new();
     for n in 0..64u64 {
-        let (daemon, identity) = (std::sync::Arc::clone(&daemon), identities[n as usize % 2].clone());
+        let daemon = std::sync::Arc::clone(&daemon);
+        let identity = identities[n as usize % 2].clone();
         tasks.spawn(async move {
             let bytes = contents(n, 1000 + 30_011 * n as usize);
             let written = daemon.write(write(&identity, block(n), &bytes)).await;

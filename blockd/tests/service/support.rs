@@ -128,7 +128,8 @@ impl Daemon {
         request: pb::FetchBlockRequest,
     ) -> Result<(Vec<u8>, usize), BlockError> {
         let mut stream = self.client.clone().fetch(request).await.unwrap().into_inner();
-        let (mut bytes, mut pieces) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut pieces = 0;
         loop {
             match stream.message().await.unwrap().unwrap().part.unwrap() {
                 pb::fetch_block_reply::Part::Data(piece) => {

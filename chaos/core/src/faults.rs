@@ -192,7 +192,8 @@ impl FromStr for Fault {
         if ops.is_empty() {
             return Err(format!("{op} changes nothing, so it cannot fail after its effect"));
         }
-        let (glob, when) = (glob.parse()?, parse_when(when)?);
+        let glob = glob.parse()?;
+        let when = parse_when(when)?;
         Ok(Fault { text: text.to_owned(), ops, glob, errno, when, after: after.is_some() })
     }
 }

@@ -83,7 +83,9 @@ fn regular(size: usize) -> Attributes {
 fn play(seed: u64, bug: Option<Bug>, prefix: &'static str) -> Result<Vec<bool>, String> {
     let memory = if seed.is_multiple_of(3) { SMALL_MEMORY } else { usize::MAX / 2 };
     let world = World::new(if bug == Some(Bug::TakesMoreMemory) { 2 * memory } else { memory }, None);
-    let (versions, floors, now) = (BTreeMap::new(), BTreeMap::new(), Duration::ZERO);
+    let versions = BTreeMap::new();
+    let floors = BTreeMap::new();
+    let now = Duration::ZERO;
     let mut run = Run {
         world,
         bug,
@@ -150,9 +152,13 @@ impl Run {
         let pause = self.below(20);
         self.now += Duration::from_millis(pause);
         self.world.expire(self.now);
-        let (client, file, number) =
-            (ClientId(self.below(3) as u16), FileId(2 + self.below(FILES)), self.below(NAMES));
-        let (name, truth, paths, now) = (self.name(number), self.bytes(file), [Path::new("")], self.now);
+        let client = ClientId(self.below(3) as u16);
+        let file = FileId(2 + self.below(FILES));
+        let number = self.below(NAMES);
+        let name = self.name(number);
+        let truth = self.bytes(file);
+        let paths = [Path::new("")];
+        let now = self.now;
         let call = |op, file| Call { client, op, file, paths: &paths, now };
         match self.below(10) {
             0 => self.rename(&call(Op::Rename, FileId::ROOT), name),
@@ -177,7 +183,8 @@ impl Run {
                 return self.check_reason(size != truth.len());
             }
             _ => {
-                let (offset, size) = (self.below(SIZE_MAX / 2) as usize, self.below(SIZE_MAX) as usize);
+                let offset = self.below(SIZE_MAX / 2) as usize;
+                let size = self.below(SIZE_MAX) as usize;
                 let part = |bytes: &[u8]| bytes.iter().copied().skip(offset).take(size).collect::<Vec<u8>>();
                 let seen = self.world.read(
                     &call(Op::Read, file),
@@ -225,8 +232,10 @@ impl Run {
     }
 
     fn change(&mut self, call: &Call<'_>) {
-        let (former, offset) = (self.bytes(call.file), self.below(SIZE_MAX) as usize);
-        let (mut present, mut size) = (former.clone(), usize::MAX);
+        let former = self.bytes(call.file);
+        let offset = self.below(SIZE_MAX) as usize;
+        let mut present = former.clone();
+        let mut size = usize::MAX;
         if call.op == Op::Write {
             size = 1 + self.below(16) as usize;
             present.resize(present.len().max(offset + size), 0);

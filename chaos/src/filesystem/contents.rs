@@ -43,7 +43,8 @@ impl Filesystem {
         bytes: &[u8],
         clears_set_id: bool,
     ) -> Result<usize> {
-        let (opened, former) = (self.handle(handle)?.opened.clone(), self.backing.stat(call.file)?);
+        let opened = self.handle(handle)?.opened.clone();
+        let former = self.backing.stat(call.file)?;
         let offset = offset.unwrap_or_else(|| self.world.end(call, &former));
         let range = offset..offset.saturating_add(bytes.len() as u64);
         let written = self.change_bytes(call, &opened, former, range, || {
@@ -70,7 +71,8 @@ impl Filesystem {
         length: u64,
         flags: FallocateFlags,
     ) -> Result<()> {
-        let (opened, former) = (self.handle(handle)?.opened.clone(), self.backing.stat(call.file)?);
+        let opened = self.handle(handle)?.opened.clone();
+        let former = self.backing.stat(call.file)?;
         let zeroes = flags.intersects(FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE);
         let range = if zeroes { offset..offset.saturating_add(length) } else { 0..0 };
         self.change_bytes(call, &opened, former, range, || fs::fallocate(&opened, flags, offset, length))
@@ -132,7 +134,8 @@ impl Filesystem {
         range: Range<u64>,
         change: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
-        let (offset, size) = (range.start, range.end.min(former.size).saturating_sub(range.start));
+        let offset = range.start;
+        let size = range.end.min(former.size).saturating_sub(range.start);
         let bytes = self
             .world
             .wants_former(call, size)

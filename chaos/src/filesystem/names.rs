@@ -185,7 +185,9 @@ impl Filesystem {
         linked: Option<FileId>,
         change: impl FnOnce(&mut Backing) -> Result<T>,
     ) -> Result<T> {
-        let (mut names, mut before, mut relinked) = (Vec::new(), Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut before = Vec::new();
+        let mut relinked = Vec::new();
         for &(directory, name) in places {
             let former = self.backing.find(directory, name)?.map(|(entry, _)| entry);
             if let Some(Entry { file, .. }) = former {

@@ -32,7 +32,8 @@ pub(crate) enum Reply {
 
 impl Reply {
     pub fn send(self, answer: Result<Answer>) {
-        let (never, direct) = (&Duration::ZERO, FopenFlags::FOPEN_DIRECT_IO);
+        let never = &Duration::ZERO;
+        let direct = FopenFlags::FOPEN_DIRECT_IO;
         let answer = match answer {
             Ok(answer) => answer,
             Err(errno) => return self.fail(errno),

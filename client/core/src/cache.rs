@@ -75,7 +75,8 @@ impl Cells {
     /// Those that a range touches. `None`: the range is empty, or the span has no blocks.
     pub fn of(span: &StoredSpan, range: Range<u32>) -> Option<Cells> {
         let Body::Blocks { layout, blocks } = &span.body else { return None };
-        let (cell_size, end) = (layout.cell_size() as u32, range.end.min(span.size));
+        let cell_size = layout.cell_size() as u32;
+        let end = range.end.min(span.size);
         let cells = range.start / cell_size..end.div_ceil(cell_size);
         let crc = |cell: u32| blocks[cell as usize % layout.data()].cell_crcs[cell as usize / layout.data()];
         (range.start < end).then(|| Cells {

@@ -38,7 +38,9 @@ impl Crc {
 
     /// The CRC of `length` zero bytes, computed in logarithmic time.
     pub fn of_zeros(length: u64) -> Crc {
-        let (mut sum, mut power, mut rest) = (Crc::default(), Crc::of(&[0]), length);
+        let mut sum = Crc::default();
+        let mut power = Crc::of(&[0]);
+        let mut rest = length;
         while rest > 0 {
             if rest & 1 == 1 {
                 sum = sum.then(power);

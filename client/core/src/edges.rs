@@ -69,7 +69,8 @@ impl Cell {
         }
         let count = i128::from(self.count);
         let id = |sum: i128| u64::try_from(sum / count).ok().filter(|_| sum % count == 0).map(InodeId);
-        let (parent, child) = (id(self.parents)?, id(self.children)?);
+        let parent = id(self.parents)?;
+        let child = id(self.children)?;
         let checks = check(hash(parent, child)).wrapping_mul(self.count as u64);
         (checks == self.checks).then_some(Difference { parent, child, surplus: self.count })
     }
@@ -124,7 +125,8 @@ impl Edges {
 
     /// What has not cancelled out. `None`: there is too much of it, and it can only be found share by share.
     pub fn differences(mut self) -> Option<Vec<Difference>> {
-        let (mut found, mut waiting) = (Vec::new(), (0..self.cells.len()).collect::<Vec<_>>());
+        let mut found = Vec::new();
+        let mut waiting = (0..self.cells.len()).collect::<Vec<_>>();
         while let Some(place) = waiting.pop() {
             let Some(difference) = self.cells[place].only() else { continue };
             let Difference { parent, child, surplus } = difference;

@@ -123,8 +123,11 @@ mod tests {
     /// Virtual time: a writer that says nothing for a week, behind a network that loses requests for half an hour at a time.
     #[test]
     fn a_silent_writer_is_never_silent_for_as_long_as_its_deadline() {
-        let (mut keeper, mut now, mut heard) = (Keeper::default(), MINUTE, MINUTE);
-        let (silent, mut requests) = (file(3, 1), 0);
+        let mut keeper = Keeper::default();
+        let mut now = MINUTE;
+        let mut heard = MINUTE;
+        let silent = file(3, 1);
+        let mut requests = 0;
         assert!(keeper.begin(silent, 7, now));
         while now < 7 * 24 * 60 * MINUTE {
             now = now.max(keeper.next().unwrap());

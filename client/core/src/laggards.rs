@@ -141,7 +141,8 @@ mod tests {
     /// Writes files one after the other. The calls to two hosts take 5 ms for `others_bytes`, and those to a third take `took_ms` in turn.
     /// Returns the file after which the third is slow.
     fn slow_after(took_ms: &[u64], others_bytes: u32) -> Option<usize> {
-        let (mut laggards, mut now) = (Laggards::default(), 0);
+        let mut laggards = Laggards::default();
+        let mut now = 0;
         took_ms.iter().cycle().take(10_000).position(|took| {
             for host in ["a", "b"] {
                 assert!(!laggards.record(&host.into(), Call { bytes: others_bytes, ..call(now, now + 5) }));

@@ -235,7 +235,8 @@ mod tests {
     #[test]
     fn who_is_late_twice_in_a_row_is_avoided_for_a_while_and_longer_each_time() {
         let mut latencies = fleet(ms(4), ms(4));
-        let (one, now) = (BlockServiceId(1), ms(10_000));
+        let one = BlockServiceId(1);
+        let now = ms(10_000);
         latencies.late(one, now);
         assert!(!latencies.is_slow(one, now));
         latencies.answered(one, CELL, ms(4));
@@ -259,7 +260,8 @@ mod tests {
     #[test]
     fn one_stall_does_not_make_a_service_slow_for_long() {
         let mut latencies = fleet(ms(4), ms(4));
-        let (one, now) = (BlockServiceId(1), ms(10_000));
+        let one = BlockServiceId(1);
+        let now = ms(10_000);
         (0..20).for_each(|_| latencies.late(one, now));
         assert!(latencies.is_slow(one, now) && !latencies.is_slow(one, now + SLOW_MIN));
         latencies.answered(one, CELL, ms(4));

@@ -194,8 +194,8 @@ impl Rules {
     pub fn new(policies: &Policies) -> Result<Rules, LayoutError> {
         policy::validate(policies).map_err(LayoutError::Policies)?;
         let complete = policy::inherit(policies.clone(), &policy::defaults());
-        let (tiers, unset) =
-            (eggs_proto::pb::Tiers::of(policies), || LayoutError::Policies("unset".to_owned()));
+        let tiers = eggs_proto::pb::Tiers::of(policies);
+        let unset = || LayoutError::Policies("unset".to_owned());
         Ok(Rules {
             span: complete.span.ok_or_else(unset)?.rules,
             block: complete.block.ok_or_else(unset)?.rules,

@@ -207,7 +207,8 @@ mod tests {
 
     #[test]
     fn the_origin_helps_only_slow_peers_that_have_the_pieces() {
-        let (fast, slow) = (Duration::from_millis(10), Duration::from_millis(100));
+        let fast = Duration::from_millis(10);
+        let slow = Duration::from_millis(100);
         assert!(!after(fast, true).is_origin_sooner(2, PIECE, GUESS));
         assert!(!after(slow, false).is_origin_sooner(2, PIECE, GUESS));
         let mut sources = after(slow, true);

@@ -82,8 +82,8 @@ impl Piece {
             (false, 0) => Source::Own,
             (false, lender) => Source::Lender(InodeId(lender)),
         };
-        let (sum, before) =
-            (Crc::new(piece.crc, piece.size), Crc::new(piece.crc_before, piece.source_offset));
+        let sum = Crc::new(piece.crc, piece.size);
+        let before = Crc::new(piece.crc_before, piece.source_offset);
         Some(Piece { start, sum, source, before, depth: piece.depth.min(HOPS_MAX) })
     }
 

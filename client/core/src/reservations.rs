@@ -241,7 +241,9 @@ mod tests {
 
     /// Writes files with a shard that answers at once. Returns the reservations that were used, and the number of requests.
     fn write(reservations: &mut Reservations, files: u64, now: Duration) -> (Vec<InodeId>, usize) {
-        let (kind, mut used, mut requests) = (kind(1, 5000).unwrap(), Vec::new(), 0);
+        let kind = kind(1, 5000).unwrap();
+        let mut used = Vec::new();
+        let mut requests = 0;
         for file in 1..=files {
             let taken = reservations.take(kind, now, |_| true);
             used.extend(taken.reservation.map(|reservation| reservation.file));
@@ -280,7 +282,8 @@ mod tests {
 
     #[test]
     fn a_bad_disk_or_a_refusal_ends_reserving_for_some_files() {
-        let (mut reservations, kind) = (Reservations::default(), kind(1, 5000).unwrap());
+        let mut reservations = Reservations::default();
+        let kind = kind(1, 5000).unwrap();
         write(&mut reservations, 100, IDLE);
         let taken = reservations.take(kind, IDLE, |disk| disk.0 != 2);
         assert!(taken.reservation.is_none() && taken.to_reserve == 0 && !taken.unused.is_empty());

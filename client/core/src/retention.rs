@@ -189,7 +189,8 @@ impl Places {
 
     /// The same for a directory that was in `from` until a time.
     fn said_from(&self, from: Ancestor, word: Inherited, counts: &dyn Fn(u64, Time) -> Time) -> Vec<Said> {
-        let (mut all, mut waiting) = (Vec::new(), vec![(from.0, from.1, Time::MAX)]);
+        let mut all = Vec::new();
+        let mut waiting = vec![(from.0, from.1, Time::MAX)];
         let mut seen = BTreeMap::<InodeId, Vec<(Time, Time)>>::new();
         for _ in 0..STEPS_MAX {
             let Some((inode, left, ends)) = waiting.pop() else { return all };
@@ -246,8 +247,8 @@ impl Places {
                 versions: Inherited::Versions.unsaid(),
                 has_versioning: true,
             };
-            let (longest, said) =
-                (self.longest.unwrap_or(all), |value| vec![Said { value, left: Time::MAX, ends: Time::MAX }]);
+            let longest = self.longest.unwrap_or(all);
+            let said = |value| vec![Said { value, left: Time::MAX, ends: Time::MAX }];
             return Rule {
                 keep: said(longest.keep),
                 versions: said(longest.versions),
@@ -303,7 +304,8 @@ impl Places {
         now: Time,
         grace_ns: u64,
     ) -> Vec<(InodeId, Vec<FormerParent>)> {
-        let (mut above, mut over) = (BTreeSet::new(), Vec::new());
+        let mut above = BTreeSet::new();
+        let mut over = Vec::new();
         self.climb((directory, Time::MAX), &mut |(inode, _), _| {
             above.insert(inode);
         });
@@ -330,7 +332,8 @@ impl Places {
 
     /// Whether something in a directory or below it is kept only because the directory was in a former parent.
     fn keeps_something(&self, place: &DirectoryPlaces, was: &FormerParent, pins: &[Pin], now: Time) -> bool {
-        let (here, there) = (InodeId(place.directory), (InodeId(was.directory), Time(was.until)));
+        let here = InodeId(place.directory);
+        let there = (InodeId(was.directory), Time(was.until));
         let keep = self.said_from(there, Inherited::Keep, &kept_after);
         if inherits(place, Inherited::Keep, now) && keep.iter().any(|said| said.ends > now) {
             return true;
@@ -346,7 +349,8 @@ impl Places {
             return true;
         }
         // Snapshots of directories that are above now hold it all the same.
-        let (mut up, mut above_now) = (here, BTreeSet::new());
+        let mut up = here;
+        let mut above_now = BTreeSet::new();
         while above_now.insert(up)
             && let Some(Some(place)) = self.known.get(&up)
         {

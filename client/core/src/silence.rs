@@ -110,7 +110,9 @@ mod tests {
     /// Blocks wait for host 0 for ten seconds. `answer` says how many milliseconds a probe takes that is sent to a host at some
     /// millisecond; `None`: it `fails_after` that many. Returns at which looks the host was silent, and the number of probes.
     fn watch(fails_after: u64, answer: impl Fn(u8, u64) -> Option<u64>) -> (Vec<u64>, usize) {
-        let (mut silences, mut silent, mut count) = (Silences::default(), Vec::new(), 0);
+        let mut silences = Silences::default();
+        let mut silent = Vec::new();
+        let mut count = 0;
         // For each host: when its probe was or will be sent.
         let mut probes: BTreeMap<u8, u64> = BTreeMap::new();
         for ms in 1..=10_000 {

@@ -76,7 +76,8 @@ impl Ways {
     /// The snapshot that needs a dead entry: the entry is a name on its way, or owns its directory. If a part of a way is unknown, every
     /// name that a directory had at that instant may be on it.
     pub fn pin(&self, entry: &Entry) -> Option<&Pin> {
-        let (target, seen) = (InodeId(entry.target), entry.created_at..entry.died_at);
+        let target = InodeId(entry.target);
+        let seen = entry.created_at..entry.died_at;
         let top = self.tops.get(&target).filter(|_| entry.owned);
         let pin = top.or_else(|| self.through(target, &seen)).or_else(|| self.through(InodeId::NULL, &seen));
         pin.filter(|_| target.is_directory()).map(Arc::as_ref)
@@ -109,7 +110,9 @@ mod tests {
         let place = |directory: &InodeId| {
             let (owner, was_in) =
                 if *directory == inode(1) { (inode(2), was_in) } else { (InodeId::ROOT, &[][..]) };
-            let (directory, owner, was_in) = (directory.0, owner.0, was_in.to_vec());
+            let directory = directory.0;
+            let owner = owner.0;
+            let was_in = was_in.to_vec();
             DirectoryPlaces { directory, owner, was_in, ..DirectoryPlaces::default() }
         };
         while !ways.missing().is_empty() {

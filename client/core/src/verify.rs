@@ -52,7 +52,9 @@ impl VerifySpan {
         let coded = !layout.is_mirrored() && layout.parity() > 0;
         let code = if coded { Code::new(layout.data(), layout.parity()).ok() } else { None };
         let blocks = vec![Some(Crc::default()); blocks.len()];
-        let (bad_cells, bytes, wrong) = (BTreeSet::new(), Some(Crc::default()), Vec::new());
+        let bad_cells = BTreeSet::new();
+        let bytes = Some(Crc::default());
+        let wrong = Vec::new();
         Some(VerifySpan { span, layout, code, next: 0, blocks, bad_cells, bytes, wrong })
     }
 

@@ -497,7 +497,8 @@ mod tests {
             span
         };
         // CL-4: a proof that comes while the shard is asked counts only if the block stays.
-        let (mut moved, mut stayed) = (moving(), moving());
+        let mut moved = moving();
+        let mut stayed = moving();
         for span in [&mut moved, &mut stayed] {
             span.written(1, 1, "late".into());
             assert_eq!(steps(span), []);

@@ -185,7 +185,8 @@ impl Context {
     }
 
     async fn connect(&self, secret: Option<ClusterSecret>) -> Result<Client, ClientError> {
-        let (shuckle, timeout) = (self.global.shuckle(), self.global.timeout());
+        let shuckle = self.global.shuckle();
+        let timeout = self.global.timeout();
         let options = Options { shuckle: shuckle.clone(), timeout, secret, ..Options::default() };
         let started = Instant::now();
         let client = self.patiently(&shuckle, timeout, ClientBuilder::from(options).connect()).await?;
@@ -237,7 +238,8 @@ impl Context {
         } else {
             "; is it running? `eggsctl up` starts one"
         };
-        let (shuckle, seconds) = (shuckle.join(", "), timeout.as_secs_f64());
+        let shuckle = shuckle.join(", ");
+        let seconds = timeout.as_secs_f64();
         format!("no cluster answers at {shuckle} yet, trying for {seconds} s{advice}")
     }
 

@@ -43,7 +43,8 @@ static CREATED_LATER: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new
 
 /// `later` is about `path`, or a directory above it. The library may name either.
 pub fn note_created_later(path: &ClusterPath, later: &CreatedLater, asked: Time) {
-    let (missing, how) = (&later.path, if later.was_moved { "moved here" } else { "created" });
+    let missing = &later.path;
+    let how = if later.was_moved { "moved here" } else { "created" };
     let words =
         format!("{missing} did not exist then; it was {how} at {}", times::readable_beside(later.at, asked));
     let words = if path == missing { words } else { format!("{path}: {words}") };

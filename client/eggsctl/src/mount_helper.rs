@@ -46,7 +46,8 @@ struct Line {
 
 impl Line {
     fn read(given: Vec<OsString>) -> Outcome<Line> {
-        let (mut line, mut given) = (Line::default(), given.into_iter().skip(1));
+        let mut line = Line::default();
+        let mut given = given.into_iter().skip(1);
         while let Some(argument) = given.next() {
             match argument.to_str() {
                 Some("-o") => line.options.extend(given.next()),

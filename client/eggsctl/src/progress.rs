@@ -93,7 +93,9 @@ async fn show(progress: Progress) {
     crate::output::set_bar(bar.clone());
     loop {
         let counts = progress.counts();
-        let (files, bytes, total) = (counts.files, counts.bytes, counts.bytes_total.max(counts.bytes));
+        let files = counts.files;
+        let bytes = counts.bytes;
+        let total = counts.bytes_total.max(counts.bytes);
         let comparing = counts.comparing.map(|(number, path)| format!("comparing file {number}: {path}"));
         if let Some(words) =
             comparing.or_else(|| (total == 0).then(|| format!("{} so far", count(files, "file", "files"))))

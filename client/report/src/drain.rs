@@ -130,7 +130,8 @@ pub struct LeftOnHost {
 impl LeftOnHost {
     pub fn of(map: &pb::ClusterMapReply, host: &str) -> LeftOnHost {
         let is_there = |store: u64| map.stores.iter().any(|info| info.id == store && info.host == host);
-        let (mut replicas, mut leaders) = (0, 0);
+        let mut replicas = 0;
+        let mut leaders = 0;
         for place in &map.groups {
             let mut members = place.voters.iter().chain(&place.learners).chain(&place.wanted);
             replicas += u32::from(members.any(|&store| is_there(store)));
@@ -200,7 +201,8 @@ mod tests {
     use super::*;
 
     fn disk(id: u64, address: &str, failure_domain: &str) -> pb::BlockServiceInfo {
-        let (address, failure_domain) = (address.to_owned(), failure_domain.to_owned());
+        let address = address.to_owned();
+        let failure_domain = failure_domain.to_owned();
         pb::BlockServiceInfo { id, address, failure_domain, ..pb::BlockServiceInfo::default() }
     }
 

@@ -116,7 +116,8 @@ impl Wait<'_> {
     /// As [`check_health`]: the first map with a healthy and complete cluster, or the last one when the time is over.
     /// Exports and backups that are behind do not count here.
     pub async fn until_healthy(self) -> Result<(pb::ClusterMapReply, bool)> {
-        let (client, mut since) = (self.client, None);
+        let client = self.client;
+        let mut since = None;
         let well = self.until(|map| {
             if !map.listening && is_ready(map) {
                 // Files that were written until the cluster became well count, too.
@@ -124,8 +125,9 @@ impl Wait<'_> {
                 return if is_current { Break(map.clone()) } else { Continue(String::new()) };
             }
             since = None;
-            let (summary, groups, all) =
-                (summarize(map), GroupCounts::of(map).caught_up, all_groups().count());
+            let summary = summarize(map);
+            let groups = GroupCounts::of(map).caught_up;
+            let all = all_groups().count();
             let first =
                 summary.reasons.first().map(|reason| format!(", {}", reason.text)).unwrap_or_default();
             Continue(format!("{}: {groups} of {all} groups have all replicas{first}", summary.state))
@@ -142,7 +144,9 @@ impl Wait<'_> {
 pub async fn old_policies(client: &Client, map: &pb::ClusterMapReply) -> Vec<String> {
     let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
     let old = tasks.filter(|task| task.kind() == Collect).flat_map(|task| &task.old_policies);
-    let (mut places, mut paths, began) = (DirectoryPaths::new(client), Vec::new(), Instant::now());
+    let mut places = DirectoryPaths::new(client);
+    let mut paths = Vec::new();
+    let began = Instant::now();
     for &inode in old {
         let left = SEARCH_MAX.saturating_sub(began.elapsed());
         let found = tokio::time::timeout(left, places.directory(InodeId(inode))).await;

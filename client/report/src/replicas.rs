@@ -54,7 +54,8 @@ impl ReplicaChange<'_> {
                 }
             }
             ReplicaChange::Move { from, to } => {
-                let (old, new) = (replica_on(view, place, group, from)?, store_on(view, to, group)?);
+                let old = replica_on(view, place, group, from)?;
+                let new = store_on(view, to, group)?;
                 if goal.wanted.contains(&new) {
                     return Err(Error::HasReplica { group, host: to.to_owned() });
                 }

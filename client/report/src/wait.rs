@@ -33,7 +33,8 @@ impl<'a> Wait<'a> {
         mut self,
         mut judge: impl FnMut(&pb::ClusterMapReply) -> ControlFlow<T, String>,
     ) -> Result<T> {
-        let (after, mut left) = (self.timeout, String::new());
+        let after = self.timeout;
+        let mut left = String::new();
         let done = self.client.wait_for(after, |map| match judge(map) {
             Break(done) => Some(done),
             Continue(words) => {
@@ -54,7 +55,8 @@ impl<'a> Wait<'a> {
             let Some(now) = map.jobs.iter().find(|now| now.id == job.id) else { return Break(()) };
             job = now.clone();
             let progress = now.progress.clone().unwrap_or_default();
-            let (files, bytes) = (count(progress.files_done, "file", "files"), bytes(progress.bytes_done));
+            let files = count(progress.files_done, "file", "files");
+            let bytes = bytes(progress.bytes_done);
             if progress.done { Break(()) } else { Continue(format!("{}: {files}, {bytes}", now.path)) }
         };
         self.until(judge).await?;

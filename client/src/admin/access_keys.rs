@@ -189,6 +189,8 @@ impl Client {
 fn from_wire(key: pb::AccessKey) -> AccessKey {
     let pb::AccessKey { id, user, root, root_path, uid, gid, read_only, added_at, umask, .. } = key;
     let umask = umask.unwrap_or(USUAL_UMASK) & 0o777;
-    let (root, root_path, added_at) = (InodeId(root), root_path.to_vec(), Time(added_at));
+    let root = InodeId(root);
+    let root_path = root_path.to_vec();
+    let added_at = Time(added_at);
     AccessKey { id, user, root, root_path, uid, gid, umask, read_only, added_at }
 }

@@ -115,7 +115,8 @@ impl Client {
     pub fn report_activity(&self, host: &str, program: Program) {
         let is_mount = matches!(program, Program::Mount(_));
         let (Program::Mount(name) | Program::Named(name)) = program;
-        let (host, name) = (mount_text(host.as_bytes()), mount_text(name.as_bytes()));
+        let host = mount_text(host.as_bytes());
+        let name = mount_text(name.as_bytes());
         let sender = pb::Activity { host, name, is_mount, process: std::process::id(), ..Default::default() };
         let before = self.shared.counters.activity();
         let reporter = Reporter { client: eggs_wire::entropy(), sender, before, began: Instant::now() };

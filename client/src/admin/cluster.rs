@@ -88,7 +88,8 @@ impl Client {
     /// Gives the janitor a job: to store every file below a directory as the policies are now. `path` is only
     /// for people. If there is such a job for the directory already, that one is returned.
     pub async fn put_restripe(&self, directory: InodeId, path: &str) -> Result<pb::Job> {
-        let (kind, path) = (pb::JanitorTaskKind::JanitorTaskRestripe.into(), path.to_owned());
+        let kind = pb::JanitorTaskKind::JanitorTaskRestripe.into();
+        let path = path.to_owned();
         let job = pb::PutJob { id: 0, cancel: false, kind, directory: directory.0, path };
         self.shared.ask_registry(job).await
     }

@@ -77,7 +77,8 @@ impl ClusterEvent {
             pb::Severity::Critical => "critical",
         };
         let pb::ClusterEvent { id, at, kind, host, disk, ended, text, .. } = event;
-        let (host, disk) = ((!host.is_empty()).then_some(host), (disk != 0).then_some(BlockServiceId(disk)));
+        let host = (!host.is_empty()).then_some(host);
+        let disk = (disk != 0).then_some(BlockServiceId(disk));
         ClusterEvent { id, at: Time(at), kind, severity, ended, host, disk, text }
     }
 }

@@ -74,8 +74,8 @@ impl Client {
     /// Has the janitor mirror a directory to a bucket, with the janitor's credentials. Only admins may do this.
     pub async fn add_export(&self, path: impl AsRef<[u8]>, bucket: &str) -> Result<Export> {
         let directory = self.directory(path).await?;
-        let (path, bucket) =
-            (directory.text.replace(char::is_control, "?"), bucket.trim_end_matches('/').to_owned());
+        let path = directory.text.replace(char::is_control, "?");
+        let bucket = bucket.trim_end_matches('/').to_owned();
         self.change_export(Change::Add(pb::Export {
             directory: directory.inode.0,
             path,

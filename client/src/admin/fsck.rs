@@ -104,7 +104,9 @@ impl Client {
     ) -> BoxFuture<'a, Result<(FsckReport, FsckLoans)>> {
         Box::pin(async move {
             let began = self.now();
-            let (mut report, mut stays, mut left_out) = (FsckReport::default(), Vec::new(), 0);
+            let mut report = FsckReport::default();
+            let mut stays = Vec::new();
+            let mut left_out = 0;
             let mut loans = LoanCheck::begin(self).await?;
             let mut shares = vec![Share::ALL];
             while stays.len() < FINDINGS_MAX
@@ -228,7 +230,9 @@ impl Client {
         began: Time,
         settled: &Mutex<BTreeSet<InodeId>>,
     ) -> Result<Option<Suspicion>> {
-        let (mut at, mut seen, mut chain) = (id, BTreeSet::new(), Chain::new());
+        let mut at = id;
+        let mut seen = BTreeSet::new();
+        let mut chain = Chain::new();
         while at != InodeId::ROOT && !settled.lock().contains(&at) {
             if !seen.insert(at) {
                 return Ok(Some(Suspicion::Loop(id, chain)));
@@ -312,7 +316,8 @@ impl Client {
                 cursor = page.cursor;
             }
         }
-        let (directory, nothing) = (InodeId(lock.directory), Moves::new(self, Time::ZERO));
+        let directory = InodeId(lock.directory);
+        let nothing = Moves::new(self, Time::ZERO);
         let names = std::slice::from_ref(&lock.name);
         let walked = self.walk_once(directory, names, Want::default(), &nothing).await?;
         Ok(walked.is_ok_and(|reply| reply.locked_by == lock.transaction))

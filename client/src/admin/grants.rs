@@ -68,7 +68,8 @@ impl Client {
     /// Gives a user a role in a directory, or changes that role. The same grant again has the tree marked again. `group:NAME` names a group,
     /// here and in all calls that follow. The cluster must be closed. Needs an admin of the cluster or of the directory.
     pub async fn grant(&self, user: &str, path: impl AsRef<[u8]>, role: UserRole) -> Result<Grant> {
-        let (directory, path) = (self.directory(&path).await?.inode(), stored_path(path.as_ref()));
+        let directory = self.directory(&path).await?.inode();
+        let path = stored_path(path.as_ref());
         self.set_grant(user, directory, path, role.to_wire()).await?;
         let grant = self.direct_grants(user).await?.into_iter().find(|grant| grant.directory == directory);
         grant.ok_or_else(|| ClientError::not_found(format_args!("the grant of {user}")))
@@ -79,7 +80,8 @@ impl Client {
     pub async fn revoke(&self, user: &str, path: impl AsRef<[u8]>) -> Result<()> {
         let grants = self.direct_grants(user).await?;
         let path = path.as_ref();
-        let (stored, what) = (stored_path(path), String::from_utf8_lossy(path));
+        let stored = stored_path(path);
+        let what = String::from_utf8_lossy(path);
         let now = match timeout(LOOKUP_TIMEOUT, self.directory(path)).await {
             Ok(found) => found.map(|found| found.inode()),
             Err(_) => Err(ClientError::Unreachable {
@@ -216,7 +218,8 @@ fn rank(role: UserRole) -> u8 {
 pub(super) fn from_wire(pb::Grants { grants, areas, .. }: pb::Grants) -> Vec<Grant> {
     let areas = areas.into_iter().map(|area| (area.number, area)).collect::<BTreeMap<_, _>>();
     let grant = |pb::UserGrant { user, grant }| {
-        let (area, role) = (areas.get(&grant?.area)?, UserRole::from_wire(grant?.role()));
+        let area = areas.get(&grant?.area)?;
+        let role = UserRole::from_wire(grant?.role());
         let is_ready = area.state() == pb::AreaState::Marked && area.checked >= area.markings;
         let unchecked_files = area.unchecked.as_ref().map(|files| match files.count {
             1 => files.first.clone(),

@@ -143,9 +143,10 @@ impl ClusterHistory {
     const STEPS_MAX: u32 = 10_000;
 
     fn from_wire(reply: pb::Samples) -> ClusterHistory {
-        let (start, step) = (Time(reply.start), Duration::from_secs(reply.step_seconds.max(1).into()));
-        let (mut samples, mut total) =
-            (vec![None; reply.steps.min(Self::STEPS_MAX) as usize], pb::Sample::default());
+        let start = Time(reply.start);
+        let step = Duration::from_secs(reply.step_seconds.max(1).into());
+        let mut samples = vec![None; reply.steps.min(Self::STEPS_MAX) as usize];
+        let mut total = pb::Sample::default();
         for sample in reply.samples.into_iter().filter(|sample| sample.covered_us > 0) {
             let index = Time(sample.start).since(start).as_secs() / step.as_secs();
             if let Some(place) = samples.get_mut(index as usize) {

@@ -151,7 +151,8 @@ impl Client {
             let why = format!("'{name}' is not a valid user name: use up to 64 letters, digits and . _ - @");
             return Err(ClientError::Invalid(why));
         }
-        let (addresses, secret) = (self.registry_addresses().await?, random()?);
+        let addresses = self.registry_addresses().await?;
+        let secret = random()?;
         let secret_hash = blake3::hash(&secret).as_bytes().to_vec().into();
         let expires_at = settings.expiry.map_or(0, Expiry::to_wire);
         let add = pb::AddUser {
@@ -262,7 +263,8 @@ impl Client {
     /// Makes an invitation, with which one new host can get the cluster secret within an hour. Refused if no other host can reach the
     /// registry.
     pub async fn invite_host(&self) -> Result<Invitation> {
-        let (addresses, number) = (self.registry_addresses().await?, random()?);
+        let addresses = self.registry_addresses().await?;
+        let number = random()?;
         if addresses.iter().all(|address| address::is_local(address)) {
             let why = format!(
                 "only this host can reach the registry at {}, so no other host can join: start the cluster with --listen and an \
@@ -312,14 +314,16 @@ impl Client {
     /// Whether the cluster refuses every change of this client, in any directory.
     #[doc(hidden)]
     pub async fn may_only_read(&self) -> bool {
-        let (shown, only_reads) = (self.shared.shown(), || self.is_closed() && self.shared.only_reads());
+        let shown = self.shared.shown();
+        let only_reads = || self.is_closed() && self.shared.only_reads();
         only_reads() && (!self.shared.has_new_rights(shown).await || only_reads())
     }
 
     /// The same of one inode, for a user who writes in some areas and only reads in others. In doubt, this is false.
     #[doc(hidden)]
     pub async fn may_only_read_in(&self, inode: InodeId) -> bool {
-        let (shown, shared) = (self.shared.shown(), &self.shared);
+        let shown = self.shared.shown();
+        let shared = &self.shared;
         if !self.is_closed() || !shared.reads_more_than_it_writes() {
             return false;
         }

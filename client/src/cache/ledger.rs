@@ -26,7 +26,8 @@ pub(super) struct Ledger {
 
 impl Default for Ledger {
     fn default() -> Ledger {
-        let (size, ttl) = (10 << 30, Duration::from_secs(7 * 24 * 3600));
+        let size = 10 << 30;
+        let ttl = Duration::from_secs(7 * 24 * 3600);
         Ledger { size, ttl, flash: false, used: 0, pruned_at: UNIX_EPOCH, evicted_to: UNIX_EPOCH }
     }
 }
@@ -70,7 +71,9 @@ impl Ledger {
             record.strip_prefix(&MAGIC).filter(|_| crc32fast::hash(record).to_le_bytes() == *crc)?;
         let [size, ttl, flash, used, pruned_at, evicted_to] = [(); 6].map(|()| fields.get_u64_le());
         let time = |millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis));
-        let (ttl, pruned_at, evicted_to) = (Duration::from_millis(ttl), time(pruned_at)?, time(evicted_to)?);
+        let ttl = Duration::from_millis(ttl);
+        let pruned_at = time(pruned_at)?;
+        let evicted_to = time(evicted_to)?;
         Some(Ledger { size, ttl, flash: flash != 0, used, pruned_at, evicted_to })
     }
 }

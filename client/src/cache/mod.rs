@@ -264,7 +264,8 @@ impl Inner {
     fn store(&self, path: &Path, span: SpanFile, offset: u32, bytes: &[u8]) -> io::Result<()> {
         for (step, at) in bytes.chunks(files::STEP_BYTES).zip((offset..).step_by(files::STEP_BYTES)) {
             let ledger = self.files.ledger()?;
-            let (usage, wanted) = (self.files.usage(&ledger)?, step.len() as u64);
+            let usage = self.files.usage(&ledger)?;
+            let wanted = step.len() as u64;
             if wanted > usage.capacity {
                 // Others have filled its disk.
                 if usage.used > usage.capacity {
@@ -301,8 +302,11 @@ impl Partition {
 
     /// Reads a range inside these cells. `is_late` is called once if that takes long, or at once if an earlier look still does.
     pub async fn look(&self, cells: Cells, range: Range<u32>, class: u8, is_late: impl FnOnce()) -> Lookup {
-        let (inner, path, running) = (Arc::clone(&self.cache.0), self.path(cells.block), Arc::new(()));
-        let (this, takes_all) = (Arc::downgrade(&running), self.takes_all.load(Ordering::Relaxed));
+        let inner = Arc::clone(&self.cache.0);
+        let path = self.path(cells.block);
+        let running = Arc::new(());
+        let this = Arc::downgrade(&running);
+        let takes_all = self.takes_all.load(Ordering::Relaxed);
         let mut looking = self.cache.0.readers.run(move || {
             let _running = running;
             let Some(is_admitted) = inner.admits(cells.block, class) else { return Lookup::Unwanted };
@@ -326,8 +330,10 @@ impl Partition {
 
     /// Adds whole cells of a span in the background, unless too many are waiting.
     pub fn offer(&self, span: SpanFile, class: u8, offset: u32, bytes: Bytes) {
-        let (inner, path) = (Arc::clone(&self.cache.0), self.path(span.block));
-        let (length, takes_all) = (bytes.len() as u32, self.takes_all.load(Ordering::Relaxed));
+        let inner = Arc::clone(&self.cache.0);
+        let path = self.path(span.block);
+        let length = bytes.len() as u32;
+        let takes_all = self.takes_all.load(Ordering::Relaxed);
         let Ok(room) = Arc::clone(&inner.waiting).try_acquire_many_owned(length.max(files::PAGE_BYTES))
         else {
             return inner.dropped.add(length.into());
@@ -345,7 +351,8 @@ impl Partition {
 
     /// Adds whole cells, also during a scan, and waits until they are written.
     pub async fn store(&self, span: SpanFile, offset: u32, bytes: Bytes) -> io::Result<()> {
-        let (inner, path) = (Arc::clone(&self.cache.0), self.path(span.block));
+        let inner = Arc::clone(&self.cache.0);
+        let path = self.path(span.block);
         self.cache.0.writer.finish(move || inner.store(&path, span, offset, &bytes)).await
     }
 
@@ -361,7 +368,8 @@ impl Partition {
 
     /// Removes all of a span, and returns the bytes that this has freed.
     pub async fn remove(&self, block: BlockId) -> io::Result<u64> {
-        let (inner, path) = (Arc::clone(&self.cache.0), self.path(block));
+        let inner = Arc::clone(&self.cache.0);
+        let path = self.path(block);
         self.cache.0.writer.finish(move || inner.files.remove(&path)).await
     }
 

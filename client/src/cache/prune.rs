@@ -39,14 +39,16 @@ impl Pruned {
 
 pub(super) fn run(files: &Files, goal: Goal) -> io::Result<Pruned> {
     let _alone = files.lock("pruning")?;
-    let (before, now) = (files.ledger()?, SystemTime::now());
+    let before = files.ledger()?;
+    let now = SystemTime::now();
     let wanted = if let Goal::RoomFor(bytes) = goal { bytes } else { 0 };
     if wanted > 0 && before.is_counted() && before.used + wanted <= files.usage(&before)?.capacity {
         return Ok(Pruned { left_bytes: before.used, ..Pruned::default() });
     }
     let age =
         |file: &Metadata| file.modified().ok().and_then(|at| now.duration_since(at).ok()).unwrap_or_default();
-    let (mut pruned, mut ages) = (Pruned::default(), Ages::default());
+    let mut pruned = Pruned::default();
+    let mut ages = Ages::default();
     files.walk(&mut |path, file| {
         if goal == Goal::Empty || age(file) > before.ttl {
             return pruned.remove(path, file);
@@ -55,7 +57,8 @@ pub(super) fn run(files: &Files, goal: Goal) -> io::Result<Pruned> {
         Ok(())
     })?;
 
-    let (expired, mut youngest) = (pruned.removed_bytes, Duration::MAX);
+    let expired = pruned.removed_bytes;
+    let mut youngest = Duration::MAX;
     let capacity = files.usage(&Ledger { used: ages.total(), ..before })?.capacity;
     if let Some(mut eviction) = ages.eviction(capacity.saturating_sub(wanted)) {
         files.walk(&mut |path, file| {

@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn overload_moves_only_a_deadline_that_is_not_hard() {
-        let (timeout, began) = (Duration::from_secs(30), Instant::now());
+        let timeout = Duration::from_secs(30);
+        let began = Instant::now();
         let soft = Deadline { started: began, ..Deadline::unless_slowed(timeout) };
         let hard = Deadline { started: began, ..Deadline::new(timeout) };
         assert_eq!(Slowed::default().extend(soft).timeout, timeout);

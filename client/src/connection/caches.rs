@@ -67,7 +67,8 @@ impl Shared {
         let (asked, group) = &mut *self.caches.group.get_or_init(first).await.lock();
         if asked.elapsed() > LIST_AGE_MAX {
             *asked = Instant::now();
-            let (shared, old) = (Arc::clone(self), Arc::clone(group));
+            let shared = Arc::clone(self);
+            let old = Arc::clone(group);
             tokio::spawn(async move {
                 if let Some((new, known)) = shared.renewed(&old).await.zip(shared.caches.group.get()) {
                     known.lock().1 = new;
@@ -83,7 +84,8 @@ impl Shared {
         // Peers see a pass of the group, and none of the cluster (CA-4).
         let trust = Trust::of_secret(listed.secret[..].try_into().ok()?);
         trust.close();
-        let (is_same_group, mut channels) = (old.listed.secret == listed.secret, Vec::new());
+        let is_same_group = old.listed.secret == listed.secret;
+        let mut channels = Vec::new();
         listed.caches.retain(|cache| {
             let known = old.listed.caches.binary_search_by(|known| known.address.cmp(&cache.address)).ok();
             let channel = match known.filter(|_| is_same_group) {

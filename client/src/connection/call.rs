@@ -319,7 +319,8 @@ impl Shared {
                 let peer = if is_large { peer.for_large_writes() } else { peer };
                 let header = self.authorized(self.header_of(ids, pass_on), op.shows_secret());
                 let tickets = self.tickets.show(|| eggs_proto::ticket::wanted(&op));
-                let (header, op) = (Some(pb::RequestHeader { tickets, ..header }), Some(op.clone()));
+                let header = Some(pb::RequestHeader { tickets, ..header });
+                let op = Some(op.clone());
                 self.shard_try(
                     peer,
                     pb::ShardRequest { header, shard: shard.0.into(), op, share: share.clone() },
@@ -404,7 +405,8 @@ impl Shared {
         Box::pin(async move {
             let attempt = |peer: Peer, pass_on| {
                 let header = self.authorized(self.header_of(ids, pass_on), op.shows_secret());
-                let (header, op) = (Some(header), Some(op.clone()));
+                let header = Some(header);
+                let op = Some(op.clone());
                 self.crossdir_try(peer, pb::CrossdirRequest { header, op, placing: placing.into() })
             };
             let ask =

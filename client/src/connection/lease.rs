@@ -197,8 +197,11 @@ impl Lease {
 
     /// Gives the lease back. While a publication under it may still happen, it is left to expire instead.
     pub fn end(&self) -> BoxFuture<'static, Result<()>> {
-        let (shared, shard, lease) = (self.shared.clone(), self.shard, self.id);
-        let (had_ended, is_in_doubt) = (!self.fence.close(), self.fence.is_in_doubt());
+        let shared = self.shared.clone();
+        let shard = self.shard;
+        let lease = self.id;
+        let had_ended = !self.fence.close();
+        let is_in_doubt = self.fence.is_in_doubt();
         Box::pin(async move {
             if had_ended {
                 return Err(lost());
@@ -355,7 +358,9 @@ impl Shared {
         shard: ShardId,
         op: pb::AwaitChange,
     ) -> Result<Result<pb::AwaitChangeReply, pb::Error>> {
-        let (began, seen, room) = (Instant::now(), op.seen, self.awaits.try_acquire());
+        let began = Instant::now();
+        let seen = op.seen;
+        let room = self.awaits.try_acquire();
         let wait_ms = if room.is_ok() { AWAIT_MAX.as_millis() as u32 } else { 0 };
         let reply = self.shard_read(shard, pb::AwaitChange { wait_ms, ..op }).await?;
         if reply.as_ref().is_ok_and(|reply| reply.version == seen) {

@@ -104,7 +104,8 @@ impl Shared {
 
     pub(super) fn transacting(&self, op: &crossdir_request::Op) -> Option<Changing<'_>> {
         use crossdir_request::Op;
-        let (offline, itself) = (self.offline.get()?, Bytes::new());
+        let offline = self.offline.get()?;
+        let itself = Bytes::new();
         let names = match op {
             Op::Mkdir(op) => vec![(op.parent, &op.name)],
             Op::MkdirPath(op) => vec![(op.parent, op.names.first().unwrap_or(&itself))],

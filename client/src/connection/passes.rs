@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn denials_cause_few_requests() {
-        let (mut asked, start) = (Asked::default(), Instant::now());
+        let mut asked = Asked::default();
+        let start = Instant::now();
         let mut count = |now| (0..100).filter(|_| asked.may_ask_after_denial(now)).count();
         assert_eq!(count(start), DENIED_BURST as usize);
         assert_eq!(count(start + DENIED_EVERY), 1);

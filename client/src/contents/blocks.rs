@@ -83,7 +83,8 @@ impl Shared {
         Box::pin(self.counters.measure(Kind::BlockWrite, span, async move {
             // Each kind of trouble has its own deadline. So a service that was busy for long and restarts now
             // still gets the full time for a restart.
-            let (mut busy, mut away) = (None, None);
+            let mut busy = None;
+            let mut away = None;
             let mut backoff = Backoff::default();
             loop {
                 let seen = self.map_time();
@@ -277,7 +278,9 @@ impl Shared {
         if !self.first_report(bad.service.0, bad.block.0) {
             return;
         }
-        let (block, service, damage) = (bad.block, bad.service, bad.damage);
+        let block = bad.block;
+        let service = bad.service;
+        let damage = bad.damage;
         tracing::warn!(%file, %block, block_service = %service, ?damage, "damaged block");
         let kind = match bad.damage {
             Damage::Missing => pb::BadBlockKind::BadBlockMissing,
@@ -296,7 +299,8 @@ impl Shared {
 
     /// What is known about services before they are asked for blocks.
     pub fn standing(self: &Arc<Self>) -> impl Fn(BlockServiceId) -> Standing {
-        let (map, shared) = (self.map(), self.clone());
+        let map = self.map();
+        let shared = self.clone();
         move |service| {
             let is_slow = || shared.latencies.lock().is_slow(service, shared.elapsed());
             if !map.readable(service) {

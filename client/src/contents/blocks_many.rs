@@ -80,7 +80,8 @@ impl Shared {
         peer: Peer,
         blocks: Vec<pb::WholeBlock>,
     ) -> Result<Vec<pb::ProvenBlock>, String> {
-        let (started, mut backoff) = (Instant::now(), Backoff::default());
+        let started = Instant::now();
+        let mut backoff = Backoff::default();
         let mut results: Vec<pb::ProvenBlock> = blocks.iter().map(|_| pb::ProvenBlock::default()).collect();
         let mut left: Vec<usize> = (0..blocks.len()).collect();
         loop {
@@ -123,7 +124,8 @@ impl Shared {
     ) -> Result<Vec<pb::ProvenBlock>, String> {
         let patience =
             blocks.iter().map(|block| self.write_patience(BlockServiceId(block.block_service))).max();
-        let (patience, asked) = (patience.unwrap_or(self.options.block_timeout), blocks.len());
+        let patience = patience.unwrap_or(self.options.block_timeout);
+        let asked = blocks.len();
         let all_busy =
             |busy| vec![pb::ProvenBlock { result: Some(proven_block::Result::Error(busy)) }; asked];
         let disks = blocks.iter().map(|block| BlockServiceId(block.block_service)).collect::<Vec<_>>();
@@ -148,7 +150,8 @@ impl Shared {
         let reply: pb::WriteBlocksReply = match ended {
             Err(_) => return Err(silent(patience)),
             Ok(Err(status)) if status.code() == Code::ResourceExhausted => {
-                let (code, message) = (BlockError::Busy.code(), reason(&status));
+                let code = BlockError::Busy.code();
+                let message = reason(&status);
                 return Ok(all_busy(pb::Error { code, message, ..pb::Error::default() }));
             }
             Ok(Err(status)) => return Err(reason(&status)),

@@ -37,7 +37,8 @@ pub(crate) type Ended = (WriteBlock, Result<Bytes, String>);
 impl Shared {
     /// Blocks that were placed again go alone, because something is wrong with disks then.
     pub fn parcels(&self, blocks: impl IntoIterator<Item = WriteBlock>, span: &Encoded) -> Vec<Parcel> {
-        let (map, is_short) = (self.map_at_hand(), u64::from(span.size) <= SMALL_FILE_BYTES_MAX);
+        let map = self.map_at_hand();
+        let is_short = u64::from(span.size) <= SMALL_FILE_BYTES_MAX;
         let mut parcels = Vec::new();
         let mut hosts = BTreeMap::<&str, Vec<WriteBlock>>::new();
         for block in blocks {

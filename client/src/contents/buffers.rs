@@ -100,13 +100,15 @@ mod tests {
 
     #[test]
     fn the_pool_is_bounded_and_hands_out_each_buffer_once() {
-        let (mut pool, now) = (Pool::default(), Instant::now());
+        let mut pool = Pool::default();
+        let now = Instant::now();
         for _ in 0..10 {
             pool.keep(BytesMut::with_capacity(64 * MIB), now);
         }
         pool.shrink_to(POOL_BYTES_MAX);
         assert_eq!(pool.bytes(), POOL_BYTES_MAX);
-        let (one, other) = (pool.take(64 * MIB).unwrap(), pool.take(60 * MIB).unwrap());
+        let one = pool.take(64 * MIB).unwrap();
+        let other = pool.take(60 * MIB).unwrap();
         assert_ne!(one.as_ptr(), other.as_ptr());
         assert!(pool.take(8 * MIB).is_none(), "far too long");
         assert_eq!(pool.bytes(), POOL_BYTES_MAX - 3 * 64 * MIB, "it has made room for the new buffer");
@@ -114,7 +116,8 @@ mod tests {
 
     #[test]
     fn buffers_that_are_not_taken_are_freed() {
-        let (mut pool, now) = (Pool::default(), Instant::now());
+        let mut pool = Pool::default();
+        let now = Instant::now();
         pool.keep(BytesMut::with_capacity(MIB), now);
         pool.keep(BytesMut::with_capacity(2 * MIB), now + KEPT_FOR / 2);
         assert_eq!(pool.expire(now + KEPT_FOR), Some(KEPT_FOR / 2));

@@ -102,7 +102,8 @@ impl SpanReader {
         span: &Arc<StoredSpan>,
         range: Range<u32>,
     ) -> Result<Option<Vec<Bytes>>> {
-        let (class, counters) = (span.storage_class, &self.client.shared.counters);
+        let class = span.storage_class;
+        let counters = &self.client.shared.counters;
         let partition = self
             .client
             .shared
@@ -114,8 +115,10 @@ impl SpanReader {
         else {
             return self.read_through_peers(span, range).await;
         };
-        let (whole, is_late) = (cells.range.clone(), Notify::new());
-        let (file, within) = (cells.file(), cells.within(&range));
+        let whole = cells.range.clone();
+        let is_late = Notify::new();
+        let file = cells.file();
+        let within = cells.within(&range);
         let mut looking = pin!(partition.look(cells, range.clone(), class, || is_late.notify_one()));
         let uncached = async {
             is_late.notified().await;
@@ -182,8 +185,10 @@ impl FileReader {
 
     async fn visit_cache(&self, range: Range<u64>, fills: bool) -> Result<Cached> {
         let partition = self.resolver().reading.client.partition()?;
-        let (usage, mut sum) = (partition.usage().await.map_err(of_cache)?, Cached::default());
-        let (mut at, end) = (range.start, range.end.min(self.size()));
+        let usage = partition.usage().await.map_err(of_cache)?;
+        let mut sum = Cached::default();
+        let mut at = range.start;
+        let end = range.end.min(self.size());
         while at < end {
             let extents = self.resolver().extents(at..end, EXTENTS_MAX).await?;
             at += extents.iter().map(Extent::length).sum::<u64>();
@@ -215,7 +220,8 @@ impl FileReader {
 
 /// Cuts a range into steps that share no cell. A span without blocks has none.
 fn steps(SpanRange { file, span, range }: &SpanRange) -> Vec<(SpanRange, Cells)> {
-    let (mut steps, mut at) = (Vec::new(), range.start);
+    let mut steps = Vec::new();
+    let mut at = range.start;
     while let Some(cells) = Cells::of(span, at..range.end.min(at + STEP_BYTES)) {
         let range = at..cells.range.end.min(range.end);
         at = range.end;

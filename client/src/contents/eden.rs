@@ -399,7 +399,8 @@ impl EdenFile {
     pub async fn bury(&mut self, name: &Bytes) -> Result<Death> {
         let link = write_op::Op::LinkEden(self.linking(name, Replace::Refuse, 0).await?);
         let &(file, ..) = self.begun.as_ref().ok_or_else(without_spans)?;
-        let (directory, expected) = (self.directory.0, file.0);
+        let directory = self.directory.0;
+        let expected = file.0;
         let unlink = write_op::Op::Unlink(pb::Unlink {
             directory,
             name: name.clone(),

@@ -57,7 +57,9 @@ impl Client {
         let (spans, steps) = found?;
         let listener = Arc::new(Listener::new());
         (resolver.reading.listener, resolver.reading.uses_cache) = (Some(listener.clone()), false);
-        let (began, mut sum, mut read) = (Instant::now(), Crc::default(), Ok(()));
+        let began = Instant::now();
+        let mut sum = Crc::default();
+        let mut read = Ok(());
         for step in steps {
             read = resolver.read_sum(step, &mut sum).await;
             if read.is_err() {

@@ -122,7 +122,9 @@ impl SpanReader {
         span: &Arc<StoredSpan>,
         (piece, range): (u32, Range<u32>),
     ) -> Result<Option<Vec<Bytes>>> {
-        let (shared, class, bytes) = (&*self.client.shared, span.storage_class, range.len() as u64);
+        let shared = &*self.client.shared;
+        let class = span.storage_class;
+        let bytes = range.len() as u64;
         let origin = || async {
             let flight = InFlight::begin(shared, Source::Origin(class), bytes);
             let read = self.read(span, Wanted::Bytes(range.clone())).await;
@@ -138,7 +140,8 @@ impl SpanReader {
                 .then(|| (cells, home, sources.late_after(bytes, settings.rate).min(settings.timeout)))
         });
         let Some((cells, home, late_after)) = chosen else { return origin().await };
-        let (address, sources) = (&group.listed.caches[home].address, &shared.caches.sources);
+        let address = &group.listed.caches[home].address;
+        let sources = &shared.caches.sources;
         let avoid = || {
             shared.counters.peer_failures.add(1);
             sources.lock().avoid(address, shared.elapsed());
@@ -147,7 +150,8 @@ impl SpanReader {
             || sources.lock().heard(address, shared.elapsed()),
             || sources.lock().sends_for(address, shared.elapsed()),
         );
-        let (flight, is_fetching) = (InFlight::begin(shared, Source::Peers, bytes), AtomicBool::new(false));
+        let flight = InFlight::begin(shared, Source::Peers, bytes);
+        let is_fetching = AtomicBool::new(false);
         let request = request(self.file, span, &cells.range, pb::PieceAction::Read);
         let mut hedged = pin!(async {
             let late = async {
@@ -182,7 +186,8 @@ impl SpanReader {
 }
 
 fn request(file: InodeId, span: &StoredSpan, range: &Range<u32>, action: pb::PieceAction) -> pb::ReadPiece {
-    let (offset, length) = (range.start, range.end - range.start);
+    let offset = range.start;
+    let length = range.end - range.start;
     pb::ReadPiece { file: file.0, span: Some(span.to_wire()), offset, length, action: action.into() }
 }
 
@@ -193,7 +198,8 @@ async fn ask(
     is_fetching: &AtomicBool,
     heard: impl Fn(),
 ) -> Option<Bytes> {
-    let (mut left, mut pieces) = (request.length as usize, Vec::new());
+    let mut left = request.length as usize;
+    let mut pieces = Vec::new();
     let mut parts = bulk::call::<_, pb::FetchBlockReply>(channel, bulk::READ_PIECE, stream::iter([request]))
         .await
         .ok()?;
@@ -227,8 +233,8 @@ impl FileReader {
                     let cells =
                         Cells::of(&span, range.clone()).filter(|_| span.storage_class != CLASS_FLASH)?;
                     let home = peers::home(&group.listed.caches, cells.block, piece)?;
-                    let (channel, request) =
-                        (group.channels[home].clone(), request(file, &span, &range, action));
+                    let channel = group.channels[home].clone();
+                    let request = request(file, &span, &range, action);
                     Some(async move {
                         let answer =
                             timeout(patience, ask(channel, request, &AtomicBool::default(), || ())).await;

@@ -60,7 +60,9 @@ impl Directory {
                 ));
             }
             let _claim = to.admit_link(self, &name, &new_name).await?;
-            let (directory, new_directory, replace) = (self.inode.0, to.inode.0, replace.to_wire());
+            let directory = self.inode.0;
+            let new_directory = to.inode.0;
+            let replace = replace.to_wire();
             let op = pb::HardLink { file: 0, directory, name, new_directory, new_name, replace };
             let mut version =
                 known.map(|(version, _)| version).filter(|version| version.shard() == self.inode.shard());

@@ -49,7 +49,8 @@ struct Inner {
 impl Home {
     /// `cache` keeps what is fetched for peers.
     pub fn new(client: &Client, cache: &Cache) -> Home {
-        let (fetches, answers) = (Semaphore::new(FETCHES_MAX), Semaphore::new(ANSWERS_MAX));
+        let fetches = Semaphore::new(FETCHES_MAX);
+        let answers = Semaphore::new(ANSWERS_MAX);
         let (client, partition) = (client.clone(), client.partition_in(cache));
         Home(Arc::new(Inner { client, partition, fetching: Mutex::default(), fetches, answers }))
     }
@@ -108,8 +109,8 @@ impl Home {
     }
 
     async fn find(&self, request: pb::ReadPiece, is_fetching: impl FnOnce()) -> Result<Bytes, BlockError> {
-        let (action, range) =
-            (request.action(), request.offset..request.offset.saturating_add(request.length));
+        let action = request.action();
+        let range = request.offset..request.offset.saturating_add(request.length);
         let span =
             request.span.and_then(|span| StoredSpan::from_wire(span).ok()).ok_or(BlockError::Malformed)?;
         let piece = piece_at(&span, range.start).filter(|piece| range.end <= piece.end);

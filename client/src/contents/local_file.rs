@@ -58,7 +58,8 @@ fn skip_hole(file: &mut File, size: usize) -> std::io::Result<bool> {
     if !found.is_file() {
         return Ok(false);
     }
-    let (at, length) = (file.stream_position()?, found.len());
+    let at = file.stream_position()?;
+    let length = found.len();
     let end = at + size as u64;
     if end >= length {
         return Ok(false);
@@ -80,7 +81,8 @@ fn skip_hole(file: &mut File, size: usize) -> std::io::Result<bool> {
 /// # Errors
 /// The file ends before, or cannot be read.
 pub(crate) fn crc_at(file: &File, offset: u64, length: u32) -> std::io::Result<u32> {
-    let (mut crc, mut buffer) = (crc32fast::Hasher::new(), vec![0; READ_BYTES]);
+    let mut crc = crc32fast::Hasher::new();
+    let mut buffer = vec![0; READ_BYTES];
     let end = offset + u64::from(length);
     for at in (offset..end).step_by(READ_BYTES) {
         let buffer = &mut buffer[..READ_BYTES.min((end - at) as usize)];
@@ -160,7 +162,8 @@ mod tests {
         let path = directory.path().join("file");
         let open =
             || File::options().read(true).write(true).create(true).truncate(false).open(&path).unwrap();
-        let (data, zeros) = (Bytes::from(vec![7; 100_000]), Bytes::from(vec![0; 8 << 20]));
+        let data = Bytes::from(vec![7; 100_000]);
+        let zeros = Bytes::from(vec![0; 8 << 20]);
         let whole = [data.clone(), zeros.clone(), data, zeros];
         let sum = write_all(&open(), &whole, Crc::default()).unwrap();
         assert_eq!(sum, Crc::of(&whole.concat()));
@@ -188,7 +191,8 @@ mod tests {
         let path = directory.path().join("file");
         let contents: Vec<u8> = (0..(2 * READ_BYTES + 5) as u32).map(|n| (n >> 7) as u8 | 1).collect();
         std::fs::write(&path, &contents).unwrap();
-        let (mut file, size) = (File::open(&path).unwrap(), READ_BYTES + 3);
+        let mut file = File::open(&path).unwrap();
+        let size = READ_BYTES + 3;
         // A used buffer, a short one, and one whose first bytes are there.
         let mut span = BytesMut::from(&vec![0xaa; size + 100][..]);
         assert_eq!(read_span(&mut file, &mut span, 0, size).unwrap(), Found::Bytes);

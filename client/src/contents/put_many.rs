@@ -114,7 +114,8 @@ impl Directory {
             let short = batches(short, &more).into_iter().map(|batch| (batch, true));
             let middle = batches(middle, &more).into_iter().map(|batch| (batch, false));
             let batches = stream::iter(short.chain(middle)).map(|(batch, inline)| {
-                let (more, avoid) = (&more[..], &avoid);
+                let more = &more[..];
+                let avoid = &avoid;
                 async move {
                     if inline {
                         self.put_inline_batch(batch, more).await
@@ -240,7 +241,8 @@ impl Directory {
         answers: &mut Answers,
     ) -> Option<(Vec<Placed>, Unpublished)> {
         let (shared, avoid) = (&self.client.shared, avoid.lock().clone());
-        let (mut ops, mut asked) = (Vec::new(), Vec::new());
+        let mut ops = Vec::new();
+        let mut asked = Vec::new();
         for ((n, file), prepared) in files {
             let what: Arc<str> = self.what(&file.name).into();
             match check_name(&file.name, &what).and(prepared) {
@@ -289,7 +291,8 @@ impl Directory {
             let begun = eden_reply(result, &what).and_then(|reply| {
                 let machine = blocks.map(|blocks| WriteSpan::answered(&blocks, &reply));
                 let blocks = machine.transpose().map_err(ClientError::protocol)?.zip(prepared.into_encoded());
-                let (shared, cookie) = (shared.clone(), reply.cookie);
+                let shared = shared.clone();
+                let cookie = reply.cookie;
                 let writer = SpanWriter { shared, file: InodeId(reply.file), cookie, what, offset: 0 };
                 Ok(Placed { n, file, writer, sum, blocks })
             });
@@ -399,7 +402,8 @@ impl Client {
         };
         let mut refused = None;
         loop {
-            let (numbered, mut errors) = (files.iter().map(small).enumerate().collect(), Answers::new());
+            let numbered = files.iter().map(small).enumerate().collect();
+            let mut errors = Answers::new();
             let given = (&more[..], Some((token, queue.as_ref())));
             let stored = directory.store_batch(numbered, given, &Mutex::default(), &mut errors).await;
             let is_full =

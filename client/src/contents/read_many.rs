@@ -161,7 +161,9 @@ impl Client {
     /// Makes one round of fetches for all small files. Returns the contents of those that are whole and right after it.
     async fn fetch_together(&self, files: Vec<Option<&FileReader>>) -> Vec<Option<Bytes>> {
         // Each file that is read here has a range of `spans`.
-        let (mut spans, mut fetches, mut ranges) = (Vec::new(), Vec::new(), Vec::new());
+        let mut spans = Vec::new();
+        let mut fetches = Vec::new();
+        let mut ranges = Vec::new();
         let begin = |file: Option<&FileReader>| {
             let file = file.filter(|file| file.size() <= SMALL_FILE_BYTES_MAX)?;
             let first = spans.len();

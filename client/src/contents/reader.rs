@@ -170,7 +170,8 @@ impl Directory {
 impl Reached {
     /// The file at which the walk has ended, if it was to be opened.
     pub fn take_reader(&mut self) -> Result<Option<FileReader>> {
-        let (client, inode) = (&self.directory.client, self.inode);
+        let client = &self.directory.client;
+        let inode = self.inode;
         let open =
             |(opened, what): (_, String)| FileReader::new(client, inode, opened, &what, Arc::default());
         self.opened.take().map(open).transpose()
@@ -402,7 +403,8 @@ impl Open {
             return;
         }
         *held = Some(Instant::now());
-        let (client, file) = (self.resolver.reading.client.clone(), self.metadata.inode);
+        let client = self.resolver.reading.client.clone();
+        let file = self.metadata.inode;
         self.resolver.reading.client.shared.tasks.spawn(async move {
             if let Err(error) = client.hold_files(&[file]).await {
                 tracing::debug!(%file, %error, "the file is not held, so it may be collected while it is read");

@@ -111,7 +111,8 @@ impl Resolver {
 
     /// The spans of any files that store a range of the open file, each once, in the order of their first use.
     pub async fn spans(&self, mut range: Range<u64>) -> Result<Vec<(InodeId, Arc<StoredSpan>)>> {
-        let (mut spans, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut spans = Vec::new();
+        let mut seen = BTreeSet::new();
         while !range.is_empty() {
             for extent in self.extents(range.clone(), EXTENTS_MAX).await? {
                 range.start += extent.length();
@@ -142,7 +143,8 @@ impl Resolver {
 
     /// A range inside the open file.
     pub async fn read(&self, range: Range<u64>) -> Result<Vec<Chunk>> {
-        let (mut ranges, mut read) = (Ranges::from([(self.reading.file, range)]), Vec::new());
+        let mut ranges = Ranges::from([(self.reading.file, range)]);
+        let mut read = Vec::new();
         while !ranges.is_empty() {
             read.extend(self.read_some(&mut ranges, u64::MAX).await?);
         }

@@ -152,9 +152,11 @@ impl SpanReader {
                 Ok(bytes) => return Ok(Some(bytes)),
                 Err(needs_cells) => needs_cells.late,
             };
-            let (started, mut backoff) = (Instant::now(), Backoff::default());
+            let started = Instant::now();
+            let mut backoff = Backoff::default();
             loop {
-                let (seen, shown) = (shared.map_time(), self.tickets(span));
+                let seen = shared.map_time();
+                let shown = self.tickets(span);
                 let mut attempt = self.read_once(span, &wanted, late.take()).await?;
                 if let (Err(_), Some(copy), Wanted::Bytes(_)) = (&attempt.read, &span.copy, &wanted) {
                     let of_copy = self.read_once(copy, &wanted, None).await?;
@@ -166,7 +168,8 @@ impl SpanReader {
                         // The report runs in the background, since no caller needs its result. One report is enough.
                         let new = |bad: &BadBlock| !shared.is_reported(bad.service.0, bad.block.0);
                         if attempt.missing.iter().any(new) {
-                            let (reading, span) = (self.clone(), Arc::clone(span));
+                            let reading = self.clone();
+                            let span = Arc::clone(span);
                             shared
                                 .tasks
                                 .spawn(async move { reading.find_out(&span, &attempt.missing).await });
@@ -179,7 +182,9 @@ impl SpanReader {
                     Err(missing) => (self.name_disks(span, missing), attempt.away),
                 };
                 if away.is_empty() {
-                    let (file, path, offset) = (self.file, self.what.to_string(), span.offset);
+                    let file = self.file;
+                    let path = self.what.to_string();
+                    let offset = span.offset;
                     return Err(ClientError::DataLost { file, path, offset, missing });
                 }
                 let pause = backoff.pause(entropy());
@@ -251,7 +256,8 @@ impl SpanReader {
     ) -> Result<Attempt> {
         let shared = &self.client.shared;
         let _turn = shared.read_limit.turn().await;
-        let (known, turn) = (shared.standing(), shared.turn());
+        let known = shared.standing();
+        let turn = shared.turn();
         let standing = |service| if late == Some(service) { Standing::Slow } else { known(service) };
         let crowded = self.crowded(span, wanted, standing);
         let standing = |service| if crowded.contains(&service) { Standing::Slow } else { standing(service) };
@@ -264,7 +270,8 @@ impl SpanReader {
         let mut watch = Watch::new(shared);
         // An object has no other block to ask for.
         let hedges = shared.options.hedge && span.storage_class != CLASS_CLOUD;
-        let (mut away, mut missing) = (Vec::new(), Vec::new());
+        let mut away = Vec::new();
+        let mut missing = Vec::new();
         loop {
             match machine.poll() {
                 Some(ReadStep::Fetch(fetch)) => {
@@ -380,8 +387,9 @@ impl Told<'_> {
         let mut fetches = listener.fetches.lock();
         if fetches.len() < FETCHES_TOLD_MAX {
             let Fetch { index, service, block, offset, length, .. } = fetch;
-            let (span, took, started) =
-                (self.span, started.elapsed(), started.duration_since(listener.began));
+            let span = self.span;
+            let took = started.elapsed();
+            let started = started.duration_since(listener.began);
             fetches.push(FetchTold { span, index, service, block, offset, length, started, took, late, end });
         }
     }

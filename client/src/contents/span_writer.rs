@@ -137,7 +137,8 @@ impl SpanWriter {
         slow_host: SlowHost,
     ) -> Result<Vec<Bytes>> {
         let _turn = self.shared.write_limit.turn().await;
-        let (mut writing, mut look) = (FuturesUnordered::new(), pin!(sleep(LOOK_EVERY)));
+        let mut writing = FuturesUnordered::new();
+        let mut look = pin!(sleep(LOOK_EVERY));
         machine.silent(self.shared.silent_disks());
         // An eden file lists only so many replaced blocks, and a long one needs them for failures.
         let may_leave = self.offset == 0 && slow_host == SlowHost::Avoided;
@@ -266,7 +267,10 @@ impl SpanWriter {
     }
 
     async fn replace(&self, machine: &WriteSpan, indexes: &[u32], avoid: &[u64]) -> Result<pb::WriteResult> {
-        let (file, cookie, indexes, avoid) = (self.file.0, self.cookie, indexes.to_vec(), avoid.to_vec());
+        let file = self.file.0;
+        let cookie = self.cookie;
+        let indexes = indexes.to_vec();
+        let avoid = avoid.to_vec();
         let may_narrow = machine.is_fitted();
         let op = write_op::Op::ReplaceBlocks(pb::ReplaceBlocks { file, cookie, indexes, avoid, may_narrow });
         let ask = || self.shared.write_one(self.file, op.clone());

@@ -51,7 +51,8 @@ impl Unpublished {
         shard: ShardId,
         write: BoxFuture<'static, Result<Vec<pb::WriteResult>>>,
     ) -> Result<(Vec<pb::WriteResult>, Unpublished)> {
-        let (shared, runtime) = (shared.clone(), Handle::current());
+        let shared = shared.clone();
+        let runtime = Handle::current();
         let mut begun = Unpublished { shared, shard, files: BTreeMap::new(), left: false, runtime };
         let tasks = begun.shared.tasks.clone();
         let asking = tasks.spawn(async move {
@@ -76,7 +77,8 @@ impl Unpublished {
 
     /// A file that has begun before it got this writer.
     pub fn of(shared: &Arc<Shared>, file: InodeId, cookie: u64, asked: Duration) -> Result<Unpublished> {
-        let (shared, runtime) = (shared.clone(), Handle::current());
+        let shared = shared.clone();
+        let runtime = Handle::current();
         let files = BTreeMap::from([(file, cookie)]);
         shared.keep(&files, asked)?;
         Ok(Unpublished { shared, shard: file.shard(), files, left: false, runtime })

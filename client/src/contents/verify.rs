@@ -135,7 +135,8 @@ impl Client {
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Option<u32>> {
         let reader = self.open_inode(file).await?;
-        let (mut resolver, size) = (reader.resolver().clone(), reader.size());
+        let mut resolver = reader.resolver().clone();
+        let size = reader.size();
         for (owner, span) in resolver.spans(0..size).await? {
             let known = verified.findings.len();
             self.verify_any_span(owner, &span, report, verified).await;
@@ -186,7 +187,8 @@ impl Client {
             Body::Zeros | Body::Inline(_) => {}
             Body::Blocks { .. } => {
                 // The span is lost only if the disks and the bucket have both lost it.
-                let (was_lost, mut is_lost) = (verified.lost, true);
+                let was_lost = verified.lost;
+                let mut is_lost = true;
                 let known = verified.findings.len();
                 for set in std::iter::once(span).chain(&span.copy) {
                     verified.lost = false;

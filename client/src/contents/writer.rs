@@ -166,7 +166,8 @@ impl FileWriter {
             spare.clear();
             self.buffer = spare;
         }
-        let (filled, span_max) = (self.buffer.len(), self.span_max());
+        let filled = self.buffer.len();
+        let span_max = self.span_max();
         if self.buffer.capacity() - filled >= more {
             return;
         }
@@ -379,7 +380,8 @@ impl FileWriter {
             span = spare.or_else(|| buffers::take(capacity)).unwrap_or_else(|| BytesMut::zeroed(capacity));
         }
         let mut spare = std::mem::take(&mut self.spare);
-        let (rules, what) = (self.directory.rules.clone(), self.what.clone());
+        let rules = self.directory.rules.clone();
+        let what = self.what.clone();
         let work = move || {
             let coded = match read_span(&mut source, &mut span, filled, size) {
                 Err(error) => Err(ClientError::local(format_args!("input of {what}"), error)),
@@ -479,7 +481,8 @@ impl Directory {
         more: More,
         fence: Option<&Fence>,
     ) -> Result<Published> {
-        let (what, sum) = (self.what(&name), Crc::of(&contents));
+        let what = self.what(&name);
+        let sum = Crc::of(&contents);
         let _claim = self.admit(&name, sum.length).await?;
         let op = pb::PutSmall { more: more.with_name, ..self.put_small(name, contents, options) };
         let result = self.client.shared.write_fenced(self.inode, write_op::Op::PutSmall(op), fence).await?;
@@ -491,7 +494,8 @@ impl Directory {
 
 pub(crate) fn published(result: pb::WriteResult, sum: Crc, what: &str) -> Result<Published> {
     let (reply, _) = link_reply(result, &what)?;
-    let (inode, created_at) = (InodeId(reply.inode), Time(reply.created_at));
+    let inode = InodeId(reply.inode);
+    let created_at = Time(reply.created_at);
     Ok(Published { inode, size: sum.length, crc: sum.value, created_at, replaced: optional(reply.replaced) })
 }
 

@@ -299,7 +299,9 @@ impl Client {
                 if has_object_lock(&walked.policies) {
                     self.check_may_remove(walked.inode, what).await?;
                 }
-                let (parent, name, target) = (walked.directory.0, name.clone(), walked.inode.0);
+                let parent = walked.directory.0;
+                let name = name.clone();
+                let target = walked.inode.0;
                 let op = write_op::Op::LocalRmdir(pb::LocalRmdir { parent, name: name.clone(), target });
                 let removed = match self.alone((walked.directory, walked.inode), op).await? {
                     Some(result) => done_at(result, &what),

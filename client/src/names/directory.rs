@@ -92,7 +92,8 @@ impl Directory {
 
     /// The operation that makes a file with inline contents and gives it a name here.
     pub(crate) fn put_small(&self, name: Bytes, bytes: Bytes, options: &CreateOptions) -> pb::PutSmall {
-        let (attributes, replace) = (Some(file_attributes(options)), options.replace.to_wire());
+        let attributes = Some(file_attributes(options));
+        let replace = options.replace.to_wire();
         pb::PutSmall { directory: self.inode.0, name, bytes, attributes, replace, ..pb::PutSmall::default() }
     }
 
@@ -157,9 +158,12 @@ impl Directory {
             }
             let placing = self.client.placing(self.inode).await?;
             let made = loop {
-                let (parent, name, more) = (self.inode.0, name.clone(), with_name.clone());
+                let parent = self.inode.0;
+                let name = name.clone();
+                let more = with_name.clone();
                 if placing == pb::Placing::Stays && afterwards.is_none() {
-                    let (names, more) = (vec![name.clone()], more.clone());
+                    let names = vec![name.clone()];
+                    let more = more.clone();
                     let op = pb::LocalMkdir { parent, names, attributes, more, ..pb::LocalMkdir::default() };
                     if let Some(made) = self.client.mkdir_alone(op, &what).await? {
                         break made;
@@ -286,10 +290,12 @@ impl Directory {
         directory: &Directory,
         other: impl AsRef<[u8]>,
     ) -> Result<()> {
-        let (one_text, other_text) = (self.what(name.as_ref()), directory.what(other.as_ref()));
+        let one_text = self.what(name.as_ref());
+        let other_text = directory.what(other.as_ref());
         let one = Path::default().join(check_name(name.as_ref(), &one_text)?);
         let other = Path::default().join(check_name(other.as_ref(), &other_text)?);
-        let (start, other_start) = (self.start(), directory.start());
+        let start = self.start();
+        let other_start = directory.start();
         let second = (&other_start, other, &other_text[..]);
         self.client.exchange_from((&start, one, &one_text[..]), second, None).await
     }

@@ -269,7 +269,8 @@ impl Listing {
     }
 
     async fn fetch(&mut self) -> Result<Vec<Listed>> {
-        let (after, asked) = (self.after_name.clone(), Instant::now());
+        let after = self.after_name.clone();
+        let asked = Instant::now();
         let mut page = self.fetch_listed().await;
         if let Some(removals) = self.removals.clone()
             && page.as_ref().err().is_none_or(ClientError::is_not_found)

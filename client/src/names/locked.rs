@@ -31,8 +31,11 @@ pub(crate) struct Moves {
 impl Moves {
     /// `at` unset is now.
     pub fn new(client: &Client, at: Time) -> Moves {
-        let (deadline, backoff) = (client.shared.deadline(), Backoff::default());
-        let (moved, not_moved, exchanged) = (Vec::new(), Vec::new(), Vec::new());
+        let deadline = client.shared.deadline();
+        let backoff = Backoff::default();
+        let moved = Vec::new();
+        let not_moved = Vec::new();
+        let exchanged = Vec::new();
         Moves { at, moved, not_moved, exchanged, deadline, backoff }
     }
 
@@ -70,7 +73,8 @@ impl Moves {
             Fate::Gone => self.moved.push(transaction),
             Fate::There => self.not_moved.push(transaction),
             Fate::Leads(target, at) => {
-                let (target, exchanged_at) = (target.0, at.0);
+                let target = target.0;
+                let exchanged_at = at.0;
                 self.exchanged.push(pb::Exchanged { transaction, target, exchanged_at });
             }
         }
@@ -81,7 +85,8 @@ impl Moves {
 impl Client {
     /// Waits for the last step of a move that has happened. Does not wait for a move that has not.
     pub(crate) async fn await_move(&self, transaction: u64, what: &str) -> Result<()> {
-        let (deadline, mut backoff) = (self.shared.deadline(), Backoff::default());
+        let deadline = self.shared.deadline();
+        let mut backoff = Backoff::default();
         while let pb::MoveOutcome::MoveMade | pb::MoveOutcome::MoveExchanged =
             self.shared.crossdir_read(pb::ResolveMove { transaction }).await?.outcome()
         {

@@ -96,7 +96,9 @@ impl Removals {
         let known =
             iter::successors(Some(directory), parent).take_while(|above| self.trusted(*above).is_none());
         let known: Vec<InodeId> = known.take(LEVELS_MAX).filter(|above| !above.is_null()).collect();
-        let (mut seen, mut way, mut here) = (Instant::now(), Vec::new(), directory);
+        let mut seen = Instant::now();
+        let mut way = Vec::new();
+        let mut here = directory;
         let answers = join_all(known.iter().map(|above| client.stat_inode(*above))).await;
         let mut answers: HashMap<_, _> = known.into_iter().zip(answers).collect();
         while !here.is_null() && way.len() < LEVELS_MAX {

@@ -26,9 +26,11 @@ impl Client {
         to: impl AsRef<[u8]>,
         replace: Replace,
     ) -> Result<Option<InodeId>> {
-        let (from, to) = (Path::parse(from.as_ref())?, Path::parse(to.as_ref())?);
+        let from = Path::parse(from.as_ref())?;
+        let to = Path::parse(to.as_ref())?;
         let is_root = || ClientError::of(ShardError::IsRoot, "/");
-        let (from_text, to_text) = (from.to_string(), to.to_string());
+        let from_text = from.to_string();
+        let to_text = to.to_string();
         let old_name = from.names.last().cloned().ok_or_else(is_root)?;
         let (parent, new_name) = to.split().ok_or_else(is_root)?;
         check_name(&new_name, &to_text)?;
@@ -52,10 +54,12 @@ impl Client {
             // What is known may be wrong, and the look-up that follows may be old by then.
             let mut more_tries = 1 + u8::from(known.is_some());
             loop {
-                let (from, want) = (from.clone(), Want::default());
+                let from = from.clone();
+                let want = Want::default();
                 let (old, new) = match (&parent, known.take()) {
                     (NewParent::Is(new), Some(inode)) => {
-                        let (directory, policies) = (start.inode, start.policies.clone());
+                        let directory = start.inode;
+                        let policies = start.policies.clone();
                         (Walked { inode, directory, policies, ..Walked::default() }, new.start())
                     }
                     (NewParent::Is(new), None) => {
@@ -70,7 +74,9 @@ impl Client {
                         (old, Start { inode: new.inode, policies: new.policies })
                     }
                 };
-                let (old_directory, target, new_directory) = (old.directory, old.target(), new.inode);
+                let old_directory = old.directory;
+                let target = old.target();
+                let new_directory = new.inode;
                 check_directory(new_directory, &words.to)?;
                 self.check_may_move(leaving(&old, &old_name), words.from).await?;
                 self.check_expiry_stays(leaving(&old, &old_name), (new_directory, &new_name), words.from)
@@ -139,8 +145,11 @@ impl Client {
         other: &[u8],
         expected: Option<(InodeId, InodeId)>,
     ) -> Result<()> {
-        let (one, other) = (Path::parse(one)?, Path::parse(other)?);
-        let (root, one_text, other_text) = (Start::root(), one.to_string(), other.to_string());
+        let one = Path::parse(one)?;
+        let other = Path::parse(other)?;
+        let root = Start::root();
+        let one_text = one.to_string();
+        let other_text = other.to_string();
         self.exchange_from((&root, one, &one_text[..]), (&root, other, &other_text[..]), expected).await
     }
 
@@ -192,7 +201,8 @@ impl Client {
                     let result = self.shared.write_one(first.directory, write_op::Op::Exchange(op)).await?;
                     return link_reply(result, &what).map(drop);
                 }
-                let (here, there) = ((first.inode, &first.policies), (second.inode, &second.policies));
+                let here = (first.inode, &first.policies);
+                let there = (second.inode, &second.policies);
                 let _claim_there = self.admit_exchange(here, there, other_text).await?;
                 let _claim_here = self.admit_exchange(there, here, one_text).await?;
                 let op = pb::ExchangeAcross {

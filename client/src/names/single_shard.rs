@@ -35,7 +35,8 @@ impl Client {
         if !self.are_together(one, other) {
             return Ok(None);
         }
-        let (deadline, mut backoff) = (self.shared.deadline(), Backoff::default());
+        let deadline = self.shared.deadline();
+        let mut backoff = Backoff::default();
         loop {
             let results = self.shared.shard_write_once(one.shard(), vec![op.clone()], deadline).await;
             let asked =
@@ -66,7 +67,8 @@ impl Client {
     /// Makes directories, each in the one before, with one write of their parent's shard. Returns the last. `None`: ask the
     /// coordinator.
     pub(crate) async fn mkdir_alone(&self, op: pb::LocalMkdir, what: &str) -> Result<Option<Made>> {
-        let (parent, count) = (InodeId(op.parent), op.names.len() as u64);
+        let parent = InodeId(op.parent);
+        let count = op.names.len() as u64;
         let spreads = op.more.as_ref().is_some_and(|more| find(&more.xattrs, SPREAD).is_ok());
         let Some(result) = self.alone((parent, parent), write_op::Op::LocalMkdir(op)).await? else {
             return Ok(None);
@@ -122,7 +124,8 @@ impl Directory {
                 return (removed, self.rmdir(name).await.map(drop));
             }
             let unlink = |name: &Bytes| directory.unlinking(name.clone(), InodeId::NULL);
-            let (parent, target) = (self.inode.0, directory.inode.0);
+            let parent = self.inode.0;
+            let target = directory.inode.0;
             let rmdir = pb::LocalRmdir { parent, name: Bytes::copy_from_slice(name), target };
             let ops = files.iter().map(unlink).chain([write_op::Op::LocalRmdir(rmdir)]).collect();
             let shared = &self.client.shared;

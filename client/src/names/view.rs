@@ -72,7 +72,8 @@ impl View {
     /// Where a path leads, and the path for people.
     pub(crate) fn find(&self, path: Path, want: Want) -> BoxFuture<'_, Result<(Walked, String)>> {
         Box::pin(async move {
-            let (what, want) = (path.to_string(), Want { at: self.at, ..want });
+            let what = path.to_string();
+            let want = Want { at: self.at, ..want };
             let walked = self.client.walk(&Start::root(), path, want, &what).await?;
             Ok((walked, what))
         })
@@ -163,7 +164,8 @@ impl DirectoryView {
     /// Where a name leads, and its path for people.
     fn find<'a>(&'a self, name: &'a [u8], want: Want) -> BoxFuture<'a, Result<(Walked, String)>> {
         Box::pin(async move {
-            let (what, want) = (self.directory.what(name), Want { at: self.at, ..want });
+            let what = self.directory.what(name);
+            let want = Want { at: self.at, ..want };
             let path = Path::default().join(check_name(name, &what)?);
             let walked = self.directory.client.walk(&self.directory.start(), path, want, &what).await?;
             Ok((walked, what))

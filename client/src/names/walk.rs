@@ -161,7 +161,8 @@ impl Client {
         (other_start, other_path, other_want, other_what): Way<'a>,
     ) -> BoxFuture<'a, Result<(Walked, Walked)>> {
         Box::pin(async move {
-            let (mut first, mut other_first) = (None, None);
+            let mut first = None;
+            let mut other_first = None;
             if start.inode.shard() == other_start.inode.shard() {
                 let second = other_want.request(other_start.inode, &other_path.names);
                 let second = Some(Box::new(second));

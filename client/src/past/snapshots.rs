@@ -95,7 +95,8 @@ impl Client {
             for path in paths.iter().copied().chain(paths.is_empty().then_some(&b"/"[..])) {
                 let found = self.snapshots_for(&named, path).await?;
                 if found.is_empty() {
-                    let (path, others) = (String::from_utf8_lossy(path), instants(named.iter()));
+                    let path = String::from_utf8_lossy(path);
+                    let others = instants(named.iter());
                     let reason =
                         format!("it is not a snapshot of {path}; to use it anyway, give its time: {others}");
                     return Err(refused(Refusal::Other, &reason));
@@ -105,7 +106,8 @@ impl Client {
             match meant.first_key_value() {
                 Some((_, &snapshot)) if meant.len() == 1 => Ok(snapshot.clone()),
                 _ => {
-                    let (count, all) = (meant.len(), instants(meant.into_values()));
+                    let count = meant.len();
+                    let all = instants(meant.into_values());
                     let reason = format!(
                         "snapshots of {count} different times have this name; use the time of one: {all}"
                     );
@@ -117,7 +119,8 @@ impl Client {
 
     /// Those of the snapshots that a path may mean. They are in the order of their instants.
     async fn snapshots_for<'a>(&self, named: &'a [Snapshot], path: &[u8]) -> Result<Vec<&'a Snapshot>> {
-        let (mut meant, mut ends) = (Vec::new(), BTreeSet::new());
+        let mut meant = Vec::new();
+        let mut ends = BTreeSet::new();
         for together in named.chunk_by(|one, other| one.instant == other.instant) {
             let (above, end) = self.directories_on(path, together[0].instant).await?;
             meant.extend(together.iter().find(|snapshot| above.contains(&snapshot.directory)));
@@ -128,7 +131,8 @@ impl Client {
         }
         let (above, end) = self.directories_on(path, Time::ZERO).await?;
         ends.extend(end);
-        let (keepers, upkeep) = (Keepers::default(), Upkeep::new(self));
+        let keepers = Keepers::default();
+        let upkeep = Upkeep::new(self);
         for snapshot in named {
             let is_below = |places: &Places| ends.iter().any(|&end| places.is_below(snapshot.directory, end));
             if above.contains(&snapshot.directory)
@@ -143,7 +147,9 @@ impl Client {
 
     /// The directories that a path led through at an instant, as far as it led, and the one at its end.
     async fn directories_on(&self, path: &[u8], at: Time) -> Result<(Vec<InodeId>, Option<InodeId>)> {
-        let (view, mut here, mut found) = (self.at(at), Vec::new(), vec![InodeId::ROOT]);
+        let view = self.at(at);
+        let mut here = Vec::new();
+        let mut found = vec![InodeId::ROOT];
         for name in path.split(|&byte| byte == b'/').filter(|name| !name.is_empty()) {
             here.extend([b"/", name].concat());
             match view.directory(&here).await {

@@ -227,7 +227,8 @@ impl Versions {
         }
         let Some(listed) = self.ready.pop_front() else { return Ok(None) };
         let older = self.ready.front().map(|older| (older.entry.target, older.entry.died_at));
-        let (came, went) = (came(&listed, &self.here, older), went(&listed, self.newer));
+        let came = came(&listed, &self.here, older);
+        let went = went(&listed, self.newer);
         let entry = listed.entry;
         self.newer = Some((entry.target, entry.created_at));
         let stored = pb::Entry {
@@ -371,7 +372,9 @@ mod tests {
         let older = |listed: &Listed| Some((listed.entry.target, listed.entry.died_at));
         let newer = |listed: &Listed| Some((listed.entry.target, listed.entry.created_at));
         // Created, replaced, deleted, undeleted.
-        let (one, two, back) = (listed(1, 10, 20, true), listed(2, 20, 30, false), listed(2, 40, 0, true));
+        let one = listed(1, 10, 20, true);
+        let two = listed(2, 20, 30, false);
+        let back = listed(2, 40, 0, true);
         assert_eq!(
             (came(&one, &here(), None), went(&one, newer(&two))),
             (Came::Created, Some(Went::Replaced))
@@ -397,9 +400,12 @@ mod tests {
 
     /// Reads pages as [`Versions`] does; how many it takes.
     fn read_back(deaths: &[u64], newest: u64) -> usize {
-        let (mut back, mut seen, mut pages) = (Back { before: newest + 1, step: u64::MAX }, Vec::new(), 0);
+        let mut back = Back { before: newest + 1, step: u64::MAX };
+        let mut seen = Vec::new();
+        let mut pages = 0;
         while !back.is_over() {
-            let (after, before) = (back.after().0, back.before);
+            let after = back.after().0;
+            let before = back.before;
             let page: Vec<u64> =
                 deaths.iter().copied().filter(|&died_at| died_at > after && died_at < before).collect();
             pages += 1;

@@ -307,7 +307,8 @@ impl Census {
 
     /// Finds the sums of directories, without recursion: it reads levels from the top down, and adds them from the bottom up.
     async fn add_up(&self, mut next: Vec<InodeId>) -> Result<()> {
-        let (mut read, mut seen) = (Vec::new(), HashSet::new());
+        let mut read = Vec::new();
+        let mut seen = HashSet::new();
         while !next.is_empty() {
             // A directory that is moved meanwhile may be found twice.
             next.retain(|inode| !self.sums.lock().contains_key(inode) && seen.insert(*inode));

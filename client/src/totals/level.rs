@@ -60,7 +60,8 @@ pub(super) async fn counted(
     loop {
         let mut files = HashMap::new();
         for child in page.children {
-            let (inode, is_dead) = (InodeId(child.inode), child.dead);
+            let inode = InodeId(child.inode);
+            let is_dead = child.dead;
             let totals = stale.and_then(|stale| match stale.reports.get(&inode) {
                 None => child.totals.filter(|totals| !child.is_awaited && stale.has_seen(totals)),
                 Some(fresh) => fresh.totals.filter(|_| stale.believes(fresh)),
@@ -110,7 +111,9 @@ pub(super) async fn listed(client: &Client, directory: InodeId) -> Result<Level>
         // A deleted directory has no living map.
         while let Some(page) = if_found(listing.next_page().await)?.flatten() {
             for entry in page.into_iter().filter(|entry| entry.owned || !is_dead) {
-                let (name, inode, since) = (entry.name, entry.target, entry.created_at);
+                let name = entry.name;
+                let inode = entry.target;
+                let since = entry.created_at;
                 level.rest.deleted_at = level.rest.deleted_at.max(entry.died_at.unwrap_or_default().0);
                 if inode.is_directory() {
                     level.directories.push(Child { name, inode, since, is_dead, totals: None });

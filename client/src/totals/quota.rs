@@ -135,7 +135,8 @@ impl Claim {
 
     fn take<'a>(&'a mut self, all: Amount, what: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (mut asked, mut counts) = (self.client.shared.elapsed(), 1);
+            let mut asked = self.client.shared.elapsed();
+            let mut counts = 1;
             let mut is_looked_up = all.bytes > LONG_BYTES && self.replaced.is_none();
             if is_looked_up {
                 self.look_up().await?;

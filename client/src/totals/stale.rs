@@ -91,7 +91,8 @@ impl Stale {
 
     /// Reads these directories and all above a stale child. Returns whether one of them was moved after `began`.
     async fn climb(&mut self, client: &Client, mut next: Vec<InodeId>, began: Time) -> Result<bool> {
-        let (mut asked, mut placed) = (HashSet::new(), Vec::new());
+        let mut asked = HashSet::new();
+        let mut placed = Vec::new();
         next.extend(self.parents.keys());
         loop {
             next.retain(|inode| !self.reports.contains_key(inode) && asked.insert(*inode));
@@ -141,8 +142,9 @@ async fn search(client: &Client, at: Time) -> Result<Freshness> {
     let margin = u64::try_from(2 * CLOCK_OFFSET_MAX.as_nanos()).unwrap_or(u64::MAX);
     let mut stale = Stale { began: Time(client.now().0.saturating_sub(margin)), ..Stale::default() };
     for _ in 0..SEARCHES_MAX {
-        let (began, mut pages, mut directories) =
-            (client.now(), Unpropagated::new(client, at, false), Vec::new());
+        let began = client.now();
+        let mut pages = Unpropagated::new(client, at, false);
+        let mut directories = Vec::new();
         while let Some(page) = in_time(pages.next()).await? {
             for report in page.untold {
                 match InodeId(report.inode) {
@@ -176,7 +178,8 @@ pub(super) async fn reports(client: &Client, inodes: Vec<InodeId>) -> Result<Vec
             requests.push(client.shared.ask_shard(shard, pb::GetTotals { inodes: inodes.to_vec() }));
         }
     }
-    let (mut replies, mut all) = (stream::iter(requests).buffer_unordered(REQUESTS_IN_FLIGHT), Vec::new());
+    let mut replies = stream::iter(requests).buffer_unordered(REQUESTS_IN_FLIGHT);
+    let mut all = Vec::new();
     while let Some(reply) = replies.next().await {
         all.extend(reply?.reports);
     }

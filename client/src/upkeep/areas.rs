@@ -23,7 +23,8 @@ impl Upkeep {
         steps: Vec<pb::MarkArea>,
     ) -> Vec<(pb::MarkArea, Result<pb::MarkAreaReply>)> {
         let send = |step: pb::MarkArea| async move {
-            let (shard, ops) = (InodeId(step.inode).shard(), vec![write_op::Op::MarkArea(step.clone())]);
+            let shard = InodeId(step.inode).shard();
+            let ops = vec![write_op::Op::MarkArea(step.clone())];
             let results = self.client.shared.shard_write_once(shard, ops, Deadline::new(TIMEOUT)).await;
             let inode = InodeId(step.inode);
             let reply =

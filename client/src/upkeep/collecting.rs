@@ -27,7 +27,8 @@ impl Upkeep {
     /// Asks the janitor to collect what is due in a directory and below now, instead of at its next regular pass.
     /// Returns the job.
     pub async fn put_collection(&self, directory: InodeId, path: &str) -> Result<pb::Job> {
-        let (kind, path) = (pb::JanitorTaskKind::JanitorTaskCollect.into(), path.to_owned());
+        let kind = pb::JanitorTaskKind::JanitorTaskCollect.into();
+        let path = path.to_owned();
         let job = pb::PutJob { id: 0, cancel: false, kind, directory: directory.0, path };
         self.client.shared.ask_registry(job).await
     }
@@ -70,7 +71,8 @@ impl Upkeep {
                     asked.push(self.client.shared.ask_shard(shard, op));
                 }
             }
-            let (mut replies, mut places) = (stream::iter(asked).buffered(PLACES_IN_FLIGHT), Vec::new());
+            let mut replies = stream::iter(asked).buffered(PLACES_IN_FLIGHT);
+            let mut places = Vec::new();
             while let Some(reply) = replies.next().await {
                 places.extend(reply?.directories);
             }
@@ -97,7 +99,8 @@ impl Upkeep {
     pub fn longest_kept(&self, now: Time) -> BoxFuture<'_, Result<Longest>> {
         Box::pin(async move {
             let of_shard = |shard| async move {
-                let (mut longest, mut after) = (Longest::default(), InodeId::NULL);
+                let mut longest = Longest::default();
+                let mut after = InodeId::NULL;
                 loop {
                     let page = self.directories_of_shard(shard, after, false).await?;
                     (longest, after) =
@@ -246,7 +249,8 @@ impl Upkeep {
 
     /// How many entries of the same name died after a dead entry. Counts at most `most` of them.
     pub async fn newer_deaths(&self, directory: InodeId, entry: &pb::Entry, most: u32) -> Result<u32> {
-        let (after, after_died_at) = (entry.name.clone(), entry.died_at);
+        let after = entry.name.clone();
+        let after_died_at = entry.died_at;
         let mut entries = DeadEntries { after, after_died_at, ..self.dead_entries(directory) };
         let mut newer = 0;
         while newer < most

@@ -46,7 +46,8 @@ impl Upkeep {
         wanted: fn(&pb::Attributes) -> bool,
     ) -> Result<Vec<(InodeId, u64)>> {
         files.sort_unstable_by_key(|file| file.shard());
-        let (mut rest, mut sizes) = (&files[..], Vec::new());
+        let mut rest = &files[..];
+        let mut sizes = Vec::new();
         while let Some(shard) = rest.first().map(|file| file.shard()) {
             let asked = rest.iter().take(BATCH_OPS_MAX).take_while(|file| file.shard() == shard);
             let asked: Vec<u64> = asked.map(|file| file.0).collect();

@@ -34,7 +34,8 @@ impl Upkeep {
     /// `TooLarge`: the file has more spans, or would have.
     pub async fn rewrite(&self, file: InodeId, directory: &Directory, spans_max: usize) -> Result<Rewrite> {
         let reader = self.client.open_inode(file).await?;
-        let (has, needs) = (self.client.spans(file).await?.len(), directory.spans_to_store(reader.size()));
+        let has = self.client.spans(file).await?.len();
+        let needs = directory.spans_to_store(reader.size());
         if has > spans_max || needs > spans_max as u64 {
             let reason = format!(
                 "it has {has} spans and would have {needs}, of {spans_max} that can be swapped at once"
@@ -112,7 +113,8 @@ impl Upkeep {
 
     /// The files that the pieces of a file name, and whether reads pass through them to others.
     pub async fn lenders(&self, file: InodeId) -> Result<BTreeSet<(InodeId, bool)>> {
-        let (mut offset, mut lenders) = (0, BTreeSet::new());
+        let mut offset = 0;
+        let mut lenders = BTreeSet::new();
         loop {
             let op = pb::GetPieces { file: file.0, offset, limit: PAGE_ENTRIES_MAX };
             let page = self.client.shared.ask_about(file, op).await?;
@@ -129,7 +131,8 @@ impl Upkeep {
 
 /// At most `count` holes of a file, the last one first.
 async fn longest_holes(reader: &FileReader, count: usize) -> Result<Vec<Range<u64>>> {
-    let (mut end, mut longest) = (0, BinaryHeap::new());
+    let mut end = 0;
+    let mut longest = BinaryHeap::new();
     while end < reader.size() {
         let start = reader.next_hole(end).await?;
         end = reader.next_data(start).await?;

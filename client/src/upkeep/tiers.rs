@@ -152,8 +152,8 @@ impl Upkeep {
                 BlockVerdict::Corrupt => Damage::Corrupt,
                 _ => continue,
             };
-            let (service, block) =
-                (BlockServiceId(blocks[index].block_service), BlockId(blocks[index].block));
+            let service = BlockServiceId(blocks[index].block_service);
+            let block = BlockId(blocks[index].block);
             self.client.shared.report(file, &BadBlock { index, service, block, damage });
         }
         if unread > missing {
@@ -198,8 +198,10 @@ impl Upkeep {
         bucket: BlockServiceId,
         mut found: impl FnMut(pb::ListedObject) + Send,
     ) -> Result<()> {
-        let (mut page, mut shard, mut known, mut suspects) =
-            (String::new(), None, BTreeSet::new(), Vec::new());
+        let mut page = String::new();
+        let mut shard = None;
+        let mut known = BTreeSet::new();
+        let mut suspects = Vec::new();
         loop {
             let listed = self.list_blocks(bucket, &[], page).await?;
             for object in listed.objects {
@@ -285,7 +287,8 @@ impl Upkeep {
         service: BlockServiceId,
     ) -> Result<(BTreeSet<u64>, bool)> {
         let mut unlisted = BTreeMap::new();
-        let (mut after, mut known) = (Some(InodeId::NULL), BTreeSet::new());
+        let mut after = Some(InodeId::NULL);
+        let mut known = BTreeSet::new();
         while let Some(from) = after {
             let page = self.files_of_service(shard, service.0, from, PAGE_ENTRIES_MAX).await?;
             after = page.files.last().filter(|_| page.more).map(|last| InodeId(last.file));

@@ -43,8 +43,8 @@ impl Upkeep {
             requests.extend(ops.chunks(OPS_AT_ONCE).map(|ops| (shard, ops.to_vec())));
         }
         let requests = requests.into_iter().map(|(shard, ops)| self.client.shared.shard_write(shard, ops));
-        let (mut replies, mut answers) =
-            (stream::iter(requests).buffer_unordered(REQUESTS_IN_FLIGHT), Vec::new());
+        let mut replies = stream::iter(requests).buffer_unordered(REQUESTS_IN_FLIGHT);
+        let mut answers = Vec::new();
         while let Some(reply) = replies.next().await {
             match reply {
                 Ok(results) => answers.extend(results.into_iter().map(|result| result.result)),

@@ -76,7 +76,8 @@ impl Upkeep {
             let contents: BytesMut = (1..=251u8).cycle().take(size as usize).collect();
             Prepared::new(contents, &rules, &mut Spare::default())
         };
-        let (span, mut spare) = (blocking(prepare).await??, Spare::default());
+        let span = blocking(prepare).await??;
+        let mut spare = Spare::default();
         eden.push(span, &mut spare).await?;
         eden.settle_last().await?;
         // The shard shows a writer the blocks of a span only until they are certified.

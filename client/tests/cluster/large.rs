@@ -17,7 +17,8 @@ async fn a_used_buffer_leaves_nothing_in_the_next_file() {
     let cache = Cache::open(world.directory.path().join("cache"), settings).unwrap();
     let mut files = Vec::new();
     for (n, size) in [5 * MIB, 5 * MIB - 10_000, 5 * MIB - 100_001].into_iter().enumerate() {
-        let (path, contents) = (format!("/{n}"), bytes(size, n as _));
+        let path = format!("/{n}");
+        let contents = bytes(size, n as _);
         world.client.put_bytes(&path, contents.clone(), &CreateOptions::default()).await.unwrap();
         files.push((world.client.open(&path).await.unwrap(), contents));
     }
@@ -35,7 +36,8 @@ async fn a_used_buffer_leaves_nothing_in_the_next_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_read_of_the_cache_needs_only_its_own_page() {
     let world = World::start().await;
-    let (client, contents) = (&world.client, bytes(2 * MIB, 1));
+    let client = &world.client;
+    let contents = bytes(2 * MIB, 1);
     client.put_bytes("/f", contents.clone(), &CreateOptions::default()).await.unwrap();
     let mut settings = CacheSettings::default();
     settings.flash = Some(true);

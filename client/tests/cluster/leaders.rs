@@ -295,7 +295,8 @@ struct Cluster {
 impl Cluster {
     fn start() -> Cluster {
         let world = Arc::new(World::default());
-        let (mut addresses, mut servers) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
+        let mut servers = Vec::new();
         for _ in 0..3 {
             let address = eggs_testkit::reserve_port().to_string();
             let host = FakeHost { address: address.clone(), world: world.clone() };
@@ -572,7 +573,8 @@ async fn any_shuckle_will_do_and_without_one_the_map_at_hand() {
 async fn changing_the_cluster_takes_the_secret_and_nothing_else_shows_it() {
     let cluster = Cluster::start();
     let client = cluster.client().await;
-    let (group, wanted) = (GroupId(1), [StoreId(11), StoreId(12)]);
+    let group = GroupId(1);
+    let wanted = [StoreId(11), StoreId(12)];
     client.set_replicas(group, &wanted, Some(StoreId(12)), true).await.unwrap();
     client.drain_host("host-0", false).await.unwrap();
     let admin = std::mem::take(&mut *cluster.world.admin.lock().unwrap());

@@ -306,7 +306,8 @@ async fn contents_of_all_sizes() {
     client.set_policy("/", PolicyKind::PolicySpan, Some(policies)).await.unwrap();
     for size in [0, 1, 4096, 4097, 65_536, 65_537, 1 << 20, (1 << 20) + 1, 5_000_000, 4 << 20] {
         let plain = bytes(size, size as u32);
-        let (by_stream, by_file) = (format!("/s{size}"), format!("/f{size}"));
+        let by_stream = format!("/s{size}");
+        let by_file = format!("/f{size}");
         let mut seen = 0;
         let options = CreateOptions::default();
         let published = client.put(&by_stream, &mut &plain[..], &options, &mut |n| seen = n).await.unwrap();
@@ -494,7 +495,9 @@ async fn any_host_may_go() {
     let rounds = Arc::new([0; 4].map(AtomicU32::new));
     let writers: Vec<_> = (0..rounds.len())
         .map(|writer| {
-            let (client, stop, rounds) = (client.clone(), stop.clone(), rounds.clone());
+            let client = client.clone();
+            let stop = stop.clone();
+            let rounds = rounds.clone();
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let made = rounds[writer].load(Ordering::Relaxed);
@@ -673,7 +676,8 @@ async fn a_link_leads_to_the_same_file_from_its_directory_as_by_its_path() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_with_a_short_timeout_can_wait_for_the_map() {
     let world = World::start().await;
-    let (address, started) = (world.cluster.address(), Instant::now());
+    let address = world.cluster.address();
+    let started = Instant::now();
     let hasty = loop {
         match Client::builder().address(address).timeout(Duration::from_millis(150)).connect().await {
             Ok(client) => break client,

@@ -13,7 +13,8 @@ fn of<'a>(metrics: &'a Metrics, kind: &str) -> &'a RequestMetrics {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_bytes_and_failures_are_counted() {
     let world = World::start().await;
-    let (client, size) = (&world.client, 3 << 20);
+    let client = &world.client;
+    let size = 3 << 20;
     assert_eq!(of(&client.metrics(), "shard_write").count, 0);
     client.put_bytes("/f", bytes(size, 1), &CreateOptions::default()).await.unwrap();
     client.open("/f").await.unwrap().read_all(u64::MAX).await.unwrap();
@@ -27,7 +28,8 @@ async fn requests_bytes_and_failures_are_counted() {
     }
     assert_eq!(of(&metrics, "shard_read").errors, 0);
     assert!(metrics.block_bytes_written > size as u64 && metrics.block_bytes_read >= size as u64);
-    let (text, reads) = (metrics.to_prometheus(), of(&metrics, "shard_read").count);
+    let text = metrics.to_prometheus();
+    let reads = of(&metrics, "shard_read").count;
     for line in [
         "# TYPE eggs_client_request_seconds histogram".to_owned(),
         format!("eggs_client_requests_total{{kind=\"shard_read\"}} {reads}"),

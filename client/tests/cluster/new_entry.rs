@@ -25,7 +25,8 @@ async fn options_reach_files_directories_and_links() {
         assert_eq!(has.xattrs, [(Bytes::from("user.a"), Bytes::from("b"))], "{path}");
     }
 
-    let (source, mut taken) = (client.open("/large").await.unwrap(), 0);
+    let source = client.open("/large").await.unwrap();
+    let mut taken = 0;
     let copy = directory.make("copy").progress(|bytes| taken = bytes).copy_of(&source).await.unwrap();
     assert_eq!((taken, Some(copy.crc)), (1 << 20, source.metadata().crc));
     directory.make("link").symlink("copy").await.unwrap();

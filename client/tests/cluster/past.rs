@@ -120,7 +120,8 @@ async fn attributes_are_those_of_then() {
     client.set_attributes("/d/f", changes(0o600, "new")).await.unwrap();
     client.set_attributes("/d", changes(0o700, "new")).await.unwrap();
 
-    let (view, old) = (client.at(then), vec![(Bytes::from("user.a"), Bytes::from("old"))]);
+    let view = client.at(then);
+    let old = vec![(Bytes::from("user.a"), Bytes::from("old"))];
     for (path, mode) in [("/d/f", 0o640), ("/d", 0o750)] {
         let by_path = view.stat(path).await.unwrap();
         assert_eq!((by_path.mode, &by_path.xattrs), (mode, &old), "{path}");
@@ -257,7 +258,8 @@ async fn names_are_exchanged_only_while_they_lead_where_they_did() {
         put(client, path, "old").await;
     }
     for other in ["/d/b", "/c"] {
-        let (one, two) = (client.resolve("/d/a").await.unwrap(), client.resolve(other).await.unwrap());
+        let one = client.resolve("/d/a").await.unwrap();
+        let two = client.resolve(other).await.unwrap();
         client.exchange_expected("/d/a", other, (one, two)).await.unwrap();
         assert_eq!(client.resolve("/d/a").await.unwrap(), two);
         let again = client.exchange_expected("/d/a", other, (one, two)).await;
@@ -274,7 +276,8 @@ async fn who_makes_something_knows_its_times() {
     let client = &world.client;
     client.mkdir("/d", None).await.unwrap();
     wait_until_it_remembers(client, "/d").await;
-    let (directory, options) = (client.directory("/d").await.unwrap(), CreateOptions::default());
+    let directory = client.directory("/d").await.unwrap();
+    let options = CreateOptions::default();
     let made = [
         directory.mknod("pipe", SpecialFile::Fifo, Device::default(), &options).await.unwrap(),
         directory.make_link("link", "target", &options).await.unwrap(),
@@ -335,8 +338,10 @@ async fn the_dead_map_has_a_name_as_soon_as_its_move_is_answered() {
     let directory = client.resolve("/d").await.unwrap();
     for round in 0..300 {
         let name = format!("{round:03}");
-        let (old, new) = (format!("/d/{name}"), format!("/{name}"));
-        let (is_directory, exchanges) = (round % 2 == 0, round % 3 == 0);
+        let old = format!("/d/{name}");
+        let new = format!("/{name}");
+        let is_directory = round % 2 == 0;
+        let exchanges = round % 3 == 0;
         if is_directory {
             client.mkdir_all(&old).await.unwrap();
         } else {

@@ -82,7 +82,8 @@ enum Part<'a> {
 }
 
 async fn compose(directory: &Directory, name: &str, parts: &[Part<'_>]) -> (FileWriter, Vec<u8>) {
-    let (mut writer, mut bytes) = (directory.make(name).writer().await.unwrap(), Vec::new());
+    let mut writer = directory.make(name).writer().await.unwrap();
+    let mut bytes = Vec::new();
     for part in parts {
         match part {
             Part::New(new) => {
@@ -124,7 +125,9 @@ impl Version {
     }
 
     async fn check_every_way_to_read(&self, world: &World) {
-        let (client, file, size) = (&world.client, self.reader.inode(), self.bytes.len());
+        let client = &world.client;
+        let file = self.reader.inode();
+        let size = self.bytes.len();
         assert!(self.reader.read_all(u64::MAX).await.unwrap() == self.bytes);
         let fresh = client.open_inode(file).await.unwrap();
         for (n, expected) in self.bytes.chunks(50_000).enumerate() {
@@ -159,9 +162,13 @@ async fn random_changes_match_a_model_while_files_are_restriped_and_purged() {
         files.push(Version::new(directory, "f", &[Part::New(bytes(600_000, seed << 20))]).await);
     }
     for round in 0..60 * number("EGGS_TEST_ROUNDS").unwrap_or(1) as u32 {
-        let (n, other) = (up_to(1), &files[up_to(1)]);
-        let (size, scale) = (files[n].bytes.len(), [50, 3000, 3000, 40_000, 300_000][up_to(4)]);
-        let (at, length, from) = (up_to(size + size / 8).min(size), up_to(scale), up_to(other.bytes.len()));
+        let n = up_to(1);
+        let other = &files[up_to(1)];
+        let size = files[n].bytes.len();
+        let scale = [50, 3000, 3000, 40_000, 300_000][up_to(4)];
+        let at = up_to(size + size / 8).min(size);
+        let length = up_to(scale);
+        let from = up_to(other.bytes.len());
         let part = match up_to(5) {
             0 => Part::Zeros(length),
             1 => Part::Of(other, from..other.bytes.len().min(from + length)),
@@ -169,7 +176,8 @@ async fn random_changes_match_a_model_while_files_are_restriped_and_purged() {
         };
         let end = if up_to(30) == 0 { size } else { size.min(at + length) };
         files[n] = files[n].change(&directories[n], at..end, part).await;
-        let (file, path) = (&files[n], ["/a/f", "/b/f"][n]);
+        let file = &files[n];
+        let path = ["/a/f", "/b/f"][n];
         match up_to(19) {
             0 => world.restripe(file.reader.inode(), &directories[n]).await,
             1 | 2 => world.purge_old_versions(path).await,
@@ -200,7 +208,8 @@ async fn a_line_of_versions_costs_what_was_changed() {
     };
     let since = |before: [u64; 3]| [0, 1, 2].map(|n| counts()[n] - before[n]);
     let mut file = Version::new(&a, "f", &[Part::New(bytes(1 << 20, 1))]).await;
-    let (first, before) = (file.reader.inode(), counts());
+    let first = file.reader.inode();
+    let before = counts();
     for line in 0..CHANGES as u32 {
         file = file.change(&a, file.bytes.len()..file.bytes.len(), Part::New(bytes(100, line << 12))).await;
     }
@@ -236,7 +245,8 @@ async fn readers_and_writers_do_without_a_lender_that_a_restripe_has_freed() {
         reader.read_part(0, 1).await.unwrap();
         Version { reader, ..second.clone() }
     };
-    let (stale, unread) = ([open().await, open().await], a.open("f").await.unwrap());
+    let stale = [open().await, open().await];
+    let unread = a.open("f").await.unwrap();
     let (orphan, _) = compose(&a, "orphan", &[Part::Of(&first, 0..600_000)]).await;
     world.restripe(second.reader.inode(), &a).await;
     world.purge_old_versions("/a/f").await;

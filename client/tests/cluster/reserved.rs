@@ -32,17 +32,20 @@ async fn warm_up(client: &Client, size: usize) {
 async fn a_short_file_costs_one_call_for_its_blocks_and_soon_one_write() {
     const FILES: u32 = 30;
     let world = World::start().await;
-    let (client, plain) = (&world.client, CreateOptions::default());
+    let client = &world.client;
+    let plain = CreateOptions::default();
     client.put_bytes("/first", bytes(5000, 0), &plain).await.unwrap();
     assert_eq!(count(client, "block_write"), 1);
     for size in SIZES {
         warm_up(client, size).await;
-        let (writes, calls) = (count(client, "shard_write"), count(client, "block_write"));
+        let writes = count(client, "shard_write");
+        let calls = count(client, "block_write");
         for n in 0..FILES {
             client.put_bytes(format!("/{size}-{n}"), bytes(size, n), &plain).await.unwrap();
         }
         // Some requests reserve, and a stall of the machine sends a few files the usual way.
-        let (writes, calls) = (count(client, "shard_write") - writes, count(client, "block_write") - calls);
+        let writes = count(client, "shard_write") - writes;
+        let calls = count(client, "block_write") - calls;
         assert!(writes < u64::from(2 * FILES - 5), "{writes} writes for files of {size} bytes");
         assert!(calls < u64::from(FILES + 5), "{calls} calls for files of {size} bytes");
         for n in 0..FILES {
@@ -59,7 +62,8 @@ async fn a_short_file_costs_one_call_for_its_blocks_and_soon_one_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_writer_goes_on_after_a_refused_name_and_without_a_disk_of_its_places() {
     let world = World::start().await;
-    let (client, plain) = (&world.client, CreateOptions::default());
+    let client = &world.client;
+    let plain = CreateOptions::default();
     warm_up(client, 5000).await;
     let mut writer = client.create("/taken", &plain).await.unwrap();
     let first = client.put_bytes("/taken", bytes(5000, 1), &plain).await.unwrap();
@@ -88,7 +92,8 @@ async fn a_writer_goes_on_after_a_refused_name_and_without_a_disk_of_its_places(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_writer_that_has_lost_an_answer_publishes_its_file_once() {
     let world = World::start().await;
-    let (client, plain) = (&world.client, CreateOptions::default());
+    let client = &world.client;
+    let plain = CreateOptions::default();
     let other = world.cluster.client().connect().await.unwrap();
     let began = Instant::now();
     for (n, steps) in (0..).zip((1..=8).cycle()) {
@@ -98,7 +103,8 @@ async fn a_writer_that_has_lost_an_answer_publishes_its_file_once() {
         let mut writer = client.create(&path, &plain).await.unwrap();
         writer.write(&bytes(5000, n)).await.unwrap();
         let mut publishing = writer.publish_as(Replace::Refuse, InodeId::NULL);
-        let (mut has_ended, mut is_reserved) = (false, true);
+        let mut has_ended = false;
+        let mut is_reserved = true;
         for _ in 0..steps {
             has_ended = has_ended || (&mut publishing).now_or_never().is_some();
             tokio::time::sleep(Duration::from_millis(30)).await;

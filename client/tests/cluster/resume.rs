@@ -38,7 +38,8 @@ impl World {
 async fn another_writer_goes_on() {
     let world = World::with_short_spans().await;
     let plain = bytes(5 * MIB + 777, 1);
-    let (source, other) = (world.local("source", &plain), world.local("other", &bytes(plain.len(), 2)));
+    let source = world.local("source", &plain);
+    let other = world.local("other", &bytes(plain.len(), 2));
     let how = CreateOptions::default();
     let (first, root) = world.another_client().await;
     let mut writer = root.create("f", &how).await.unwrap();
@@ -84,7 +85,8 @@ async fn another_writer_goes_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn another_writer_goes_on_with_a_copy_of_a_file_of_the_cluster() {
     let world = World::with_short_spans().await;
-    let (plain, how) = (bytes(5 * MIB + 777, 4), CreateOptions::default());
+    let plain = bytes(5 * MIB + 777, 4);
+    let how = CreateOptions::default();
     let mut other = plain.to_vec();
     other[5] ^= 1;
     world.client.put_bytes("/f", plain.clone(), &how).await.unwrap();

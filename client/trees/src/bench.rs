@@ -166,7 +166,8 @@ impl Work {
 }
 
 async fn measure(target: &Target, options: &BenchOptions) -> Result<Vec<Measured>> {
-    let (contents, mut steps) = (Contents::new(), Vec::new());
+    let contents = Contents::new();
+    let mut steps = Vec::new();
     for (step, _) in BenchStep::ALL {
         let (files, bytes) = match step {
             BenchStep::WriteLarge | BenchStep::ReadLarge => (0..=0, options.large_bytes),

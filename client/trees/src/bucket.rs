@@ -73,10 +73,8 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let (job, view) = (
-                Job::new(self, destination, Direction::Send, options),
-                self.client.at(options.at).with_whole_trees(),
-            );
+            let job = Job::new(self, destination, Direction::Send, options);
+            let view = self.client.at(options.at).with_whole_trees();
             let sent = async {
                 let found = stat_behind_links(&view, source).await?;
                 if !found.is_directory() {
@@ -172,7 +170,8 @@ impl Job {
     fn new(trees: &Trees, bucket: &Bucket, direction: Direction, options: &SyncOptions) -> Arc<Job> {
         let rate = options.bytes_per_second.map(|rate| rate.max(SyncOptions::BYTES_PER_SECOND_MIN));
         let progress = rate.map_or_else(|| trees.progress.clone(), |rate| trees.progress.limited(rate));
-        let (memory, summary) = (Semaphore::new(MEMORY_UNITS as usize), Mutex::default());
+        let memory = Semaphore::new(MEMORY_UNITS as usize);
+        let summary = Mutex::default();
         Job {
             run: Run::new(trees),
             damage: crate::damage::DamageCheck::new(&trees.client, options.checksum),

@@ -48,7 +48,9 @@ impl Trees {
         action: CacheAction,
     ) -> Operation<'a, CacheTotals> {
         Box::pin(async move {
-            let (run, view, budget) = (Run::new(self), view.clone(), Budget::new());
+            let run = Run::new(self);
+            let view = view.clone();
+            let budget = Budget::new();
             let tree = Arc::new(CacheTree { run, view, action, budget, sum: Mutex::default() });
             let result = tree.paths(paths).await;
             tree.run.finish(result, *tree.sum.lock())

@@ -53,7 +53,8 @@ impl Trees {
             {
                 return Ok(Checksum { hex: format!("{crc:08x}"), metadata });
             }
-            let (mut sum, mut stream) = (Sum::new(options.algorithm), file.stream(0));
+            let mut sum = Sum::new(options.algorithm);
+            let mut stream = file.stream(0);
             while let Some(bytes) = stream.next().await.about(path)? {
                 // Computing takes longer than reading, so it runs on a thread where no other task waits.
                 let summed = tokio::task::spawn_blocking(move || {

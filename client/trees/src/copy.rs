@@ -40,7 +40,8 @@ impl Trees {
         Box::pin(async move {
             let transfer = Transfer::new(&Run::new(self));
             let view = self.client.at(options.at).with_whole_trees();
-            let (replace, exactly) = (options.replace(), options.preserve);
+            let replace = options.replace();
+            let exactly = options.preserve;
             let copier = Arc::new(CopyTree {
                 transfer,
                 view,
@@ -82,7 +83,8 @@ pub(crate) struct Destination {
 }
 
 async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, recursive: bool) -> Result {
-    let (view, client) = (&copier.view, copier.view.client());
+    let view = &copier.view;
+    let client = copier.view.client();
     let source = if source.means_directory() { &behind_links(view, source).await? } else { source };
     // Writing now does not change the past.
     let is_now = view.time().is_unset();

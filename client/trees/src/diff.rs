@@ -53,7 +53,8 @@ impl Trees {
         matching: Matching,
     ) -> Operation<'a, Differences> {
         Box::pin(async move {
-            let (run, counts) = (Run::new(self), Arc::<Mutex<Differences>>::default());
+            let run = Run::new(self);
+            let counts = Arc::<Mutex<Differences>>::default();
             let result = async {
                 // The answer of a shard brings the cluster's time up to date.
                 self.client.resolve("/").await.about(path)?;
@@ -240,7 +241,8 @@ impl Differ {
         let [size_before, size] = sides.each_ref().map(|side| side.as_ref().map_or(0, |found| found.size));
         let moved_from =
             sides[0].as_ref().filter(|_| change == Change::Moved).map(|before| before.path.clone());
-        let (path, inode) = (shown.path.clone(), shown.inode);
+        let path = shown.path.clone();
+        let inode = shown.inode;
         self.run.report(Event::Differs(&Difference {
             change,
             path,

@@ -100,8 +100,10 @@ impl DirectoryPaths {
         &self,
         stored: BTreeMap<InodeId, Vec<u8>>,
     ) -> Result<BTreeMap<InodeId, Option<Vec<u8>>>> {
-        let (deadline, mut present) = (Instant::now() + CHECK_TIMEOUT, BTreeMap::new());
-        let (mut waiting, mut running) = (stored.into_iter(), FuturesUnordered::new());
+        let deadline = Instant::now() + CHECK_TIMEOUT;
+        let mut present = BTreeMap::new();
+        let mut waiting = stored.into_iter();
+        let mut running = FuturesUnordered::new();
         loop {
             for (directory, path) in waiting.by_ref().take(CHECKS_AT_ONCE - running.len()) {
                 running.push(async move { (directory, self.check(directory, path).await) });

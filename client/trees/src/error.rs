@@ -85,7 +85,8 @@ pub enum Hint {
 
 impl Error {
     fn new(kind: ErrorKind, subject: impl fmt::Display, reason: impl fmt::Display) -> Error {
-        let (subject, reason) = (subject.to_string().into(), reason.to_string().into());
+        let subject = subject.to_string().into();
+        let reason = reason.to_string().into();
         Error { kind, subject, reason, hint: None, cause: None }
     }
 

@@ -256,7 +256,8 @@ impl Follower {
     }
 
     async fn check_not_emptied(&self, source: &Client, settled: &Settled, replica: &Replica) -> Result {
-        let (then, now) = (source.at(settled.at), self.trees.client.at(Time::ZERO));
+        let then = source.at(settled.at);
+        let now = self.trees.client.at(Time::ZERO);
         if settled.surely_has_files
             || has_file(&then, settled.top).await.about(&self.from)?
             || !has_file(&now, replica.inode()).await.about(&replica.path)?
@@ -297,7 +298,8 @@ impl Follower {
         complete: Option<Complete>,
     ) -> BoxFuture<'a, Result<(Moves, Synced)>> {
         Box::pin(async move {
-            let (mut moves, mut earlier) = (Moves::default(), None);
+            let mut moves = Moves::default();
+            let mut earlier = None;
             if let Some(complete) = complete {
                 moves =
                     moves::repeat(&self.trees, source, &self.from, replica, &complete, settled.at).await?;

@@ -68,7 +68,8 @@ async fn get(
         let reason = if destination.exists() { "not a directory" } else { "no such file or directory" };
         return Err(Error::refused(destination.display(), reason));
     }
-    let (files, trees) = (Vec::new(), Vec::new());
+    let files = Vec::new();
+    let trees = Vec::new();
     let mut plan = GetPlan { downloader, destination, is_directory, into, recursive, files, trees };
     for source in sources {
         run.is_refused(plan.add(source).await)?;
@@ -78,8 +79,8 @@ async fn get(
         progress.expect_bytes(file.size());
         let _room = budget.room(file.size()).await;
         if is_directory {
-            let (original, to) =
-                ((LinkedFile::of(file.metadata()), file.size()), downloader.copy_name(local.clone()));
+            let original = (LinkedFile::of(file.metadata()), file.size());
+            let to = downloader.copy_name(local.clone());
             downloader
                 .transfer
                 .copy_or_link(original, to, Box::pin(downloader.fetch(&path, file, local)))

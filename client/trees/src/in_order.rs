@@ -36,7 +36,9 @@ impl Trees {
         options: &'a WalkOptions,
     ) -> Operation<'a, Totals> {
         Box::pin(async move {
-            let (run, view, options) = (Run::new(self), view.clone(), options.clone());
+            let run = Run::new(self);
+            let view = view.clone();
+            let options = options.clone();
             let tree = Arc::new(OrderedTree {
                 run,
                 view,

@@ -107,7 +107,8 @@ pub fn rebuilt_blocks(read: &Explanation, offset: u64, span: &Span) -> Vec<usize
     let Some(blocks) = span.blocks.as_ref().filter(|blocks| blocks.data >= 2 && from < to) else {
         return Vec::new();
     };
-    let (data, cell) = (blocks.data as usize, u64::from(blocks.cell_size.max(1)));
+    let data = blocks.data as usize;
+    let cell = u64::from(blocks.cell_size.max(1));
     let cells = (from / cell..to.div_ceil(cell)).take(data * blocks.stripes as usize);
     let mut needed: BTreeSet<usize> = cells.map(|n| (n % data as u64) as usize).collect();
     for fetch in read.fetches.iter().filter(|fetch| fetch.span == span.offset && fetch.end == FetchEnd::Came)

@@ -56,7 +56,8 @@ pub enum Order {
 
 impl ListingOptions {
     fn wants(&self, entry: &Entry) -> bool {
-        let (since, until) = (self.died_since, self.died_before);
+        let since = self.died_since;
+        let until = self.died_before;
         let is_then = |at| since.is_none_or(|since| since <= at) && until.is_none_or(|until| at < until);
         (entry.owned || !self.only_deleted) && entry.died_at.is_none_or(is_then)
     }
@@ -71,7 +72,9 @@ impl Trees {
         options: &'a ListingOptions,
     ) -> Operation<'a, Totals> {
         Box::pin(async move {
-            let (run, view, options) = (Run::new(self), view.clone(), options.clone());
+            let run = Run::new(self);
+            let view = view.clone();
+            let options = options.clone();
             let lister = Arc::new(Lister { run, view, options, totals: Mutex::default() });
             lister.run.finish(lister.path(path).await, *lister.totals.lock())
         })
@@ -134,10 +137,12 @@ impl Lister {
     async fn directory(&self, path: &TreePath, inode: InodeId, below: &mut Vec<Node>) -> Result {
         let ListingOptions { dead, died_since, died_before, details, order, reverse, recursive, .. } =
             self.options;
-        let (since, until) = (died_since.unwrap_or_default(), died_before.unwrap_or_default());
+        let since = died_since.unwrap_or_default();
+        let until = died_before.unwrap_or_default();
         let attributes = details || order != Order::Name;
         let options = ListOptions { dead, since, until, attributes, ..ListOptions::default() };
-        let (mut listing, mut all) = (self.view.list_inode(inode, options), Vec::new());
+        let mut listing = self.view.list_inode(inode, options);
+        let mut all = Vec::new();
         let end = loop {
             let page = match listing.next_page_with_logins().await.about(path) {
                 Ok(Some(page)) => page,
@@ -175,7 +180,8 @@ impl Lister {
     async fn deaths(&self, path: &ClusterPath) -> Result<bool> {
         let Some(name) = path.name() else { return Ok(false) };
         // The cluster gets no period, so that a name that died at another time is not called missing.
-        let (prefix, attributes) = (name.to_vec().into(), self.options.details);
+        let prefix = name.to_vec().into();
+        let attributes = self.options.details;
         let options = ListOptions { dead: true, prefix, attributes, ..ListOptions::default() };
         let mut listing = self.view.list(path.parent().as_bytes(), options).await.about(path)?;
         let mut has_died = false;

@@ -131,14 +131,16 @@ pub async fn created_later(view: &View, path: &ClusterPath) -> Result<Option<Cre
             above => break above?.inode(),
         }
     };
-    let (name, then) = (missing.name().unwrap_or_default(), view.time());
+    let name = missing.name().unwrap_or_default();
+    let then = view.time();
     // A version that has died since is older than the living one. Longer names that begin with this one come after it.
     for (dead, since) in [(true, then), (false, Time::ZERO)] {
         let options = ListOptions { dead, since, prefix: name.to_vec().into(), ..ListOptions::default() };
         if let Some(first) =
             view.client().list_inode(above, options).next().await?.filter(|entry| entry.name == name)
         {
-            let (at, mut versions) = (first.created_at, view.versions(&missing).await?);
+            let at = first.created_at;
+            let mut versions = view.versions(&missing).await?;
             let mut was_moved = false;
             while let Some(version) = versions.next().await?.filter(|version| version.created_at >= at) {
                 was_moved = matches!(version.came, Came::From(_));

@@ -92,7 +92,8 @@ impl<'a> CopyEnds<'a> {
                     above = Some(mounted);
                 }
             } else if let Ok(below) = mounted.mountpoint.strip_prefix(&top) {
-                let (below, path) = (below.to_owned(), mounted.mountpoint.clone());
+                let below = below.to_owned();
+                let path = mounted.mountpoint.clone();
                 let is_left_out =
                     (self.leaves_out)(&below) || self.one_file_system && !is_seen_at(&mounted, &top);
                 if !is_left_out && is_seen_at(&mounted, &path) {
@@ -185,7 +186,8 @@ async fn real_path(view: &View, path: &Path) -> Result<PathBuf> {
 
 /// Whether a mount is of the cluster of `client`. The two may name it by different addresses.
 async fn is_of(client: &Client, mounted: &Mounted) -> Result<bool> {
-    let (host, source) = (this_host(), mount_text(mounted.source.as_bytes()));
+    let host = this_host();
+    let source = mount_text(mounted.source.as_bytes());
     // A registry of 0.1.0 lists no mounts, and one that has just begun to lead lacks some.
     let known = client.mounts().await.map(|known| known.mounts).unwrap_or_default();
     if known.iter().any(|known| known.alive && known.report.host == host && known.report.source == source) {

@@ -27,7 +27,8 @@ impl Trees {
             let above = above.ok().and_then(|above| ClusterPath::parse(&above).ok());
             let real = above.zip(destination.name()).map(|(above, name)| above.join(name));
             let publication = self.client.publish(staging, destination).await?;
-            let (at, real) = (times::rfc3339(publication.at), real.as_ref().unwrap_or(destination));
+            let at = times::rfc3339(publication.at);
+            let real = real.as_ref().unwrap_or(destination);
             Ok(Published { publication, fixed_path: [b".eggs/at/", at.as_bytes(), real.as_bytes()].concat() })
         })
     }

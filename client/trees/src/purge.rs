@@ -98,7 +98,8 @@ impl Trees {
     /// outside `path`. Each is refused, but in a directory that exists all but the first kind are only [counted](Purged::spared).
     pub fn purge<'a>(&'a self, path: &'a ClusterPath, options: &'a PurgeOptions) -> Operation<'a, Purged> {
         Box::pin(async move {
-            let (run, mut purged) = (Run::new(self), Purged::default());
+            let run = Run::new(self);
+            let mut purged = Purged::default();
             let result = purge(&run, path, options, &mut purged).await;
             if !options.dry_run && purged.files + purged.directories + purged.names > 0 {
                 let locks = if options.break_locks { ", with --break-locks" } else { "" };

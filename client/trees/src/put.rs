@@ -86,7 +86,8 @@ async fn put(
     let Transfer { run, progress, .. } = &uploader.transfer;
     let into = sources.len() > 1 || destination.means_directory();
     let directory = find_directory(run.client(), destination, into).await?;
-    let (files, trees) = (Vec::new(), Vec::new());
+    let files = Vec::new();
+    let trees = Vec::new();
     let mut plan = PutPlan { uploader, destination, directory, into, recursive, files, trees };
     for source in sources {
         run.is_refused(match source {
@@ -132,7 +133,8 @@ pub(crate) struct Node {
 impl PutPlan<'_> {
     /// Decides what to do with a source. A pipe or device is copied at once.
     async fn add(&mut self, source: &Path) -> Result {
-        let (transfer, destination) = (&self.uploader.transfer, self.destination);
+        let transfer = &self.uploader.transfer;
+        let destination = self.destination;
         check_local(source)?;
         let metadata = std::fs::metadata(source).about(source.display())?;
         // Nothing can be read from a socket, so a recursive copy treats it as in a directory.
@@ -186,7 +188,8 @@ impl PutPlan<'_> {
 
     /// Copies the files that were named one by one.
     async fn put_files(&mut self) -> Result {
-        let (uploader, mut files) = (self.uploader, std::mem::take(&mut self.files));
+        let uploader = self.uploader;
+        let mut files = std::mem::take(&mut self.files);
         if let Some(directory) = self.directory.as_ref().filter(|_| !files.is_empty()) {
             let uploader = uploader.inheriting_from(directory).await.about(self.destination)?;
             return uploader.put_files(directory, self.destination, files).await.map(drop);
@@ -196,7 +199,8 @@ impl PutPlan<'_> {
         let client = uploader.transfer.client();
         let to = named_file(client, self.destination, uploader.replace).await?;
         let name = to.name().ok_or_else(|| Error::refused(&to, "is a directory"))?;
-        let (above, file) = (to.parent(), LocalFile { name: Bytes::copy_from_slice(name), ..file });
+        let above = to.parent();
+        let file = LocalFile { name: Bytes::copy_from_slice(name), ..file };
         let parent = client.directory(&above).await.about(&to)?;
         let uploader = uploader.inheriting_from(&parent).await.about(&to)?;
         if file.metadata.is_file() {

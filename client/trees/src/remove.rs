@@ -39,7 +39,8 @@ impl Trees {
     /// Removes a file, a link or a directory. It can be undeleted for as long as the policies of its directory say.
     pub fn remove<'a>(&'a self, path: &'a ClusterPath, options: &'a RemoveOptions) -> Operation<'a, Removed> {
         Box::pin(async move {
-            let (run, mut removed) = (Run::new(self), Removed::default());
+            let run = Run::new(self);
+            let mut removed = Removed::default();
             let result = remove(&run, path, options, &mut removed).await;
             run.finish(result, removed)
         })

@@ -73,7 +73,8 @@ async fn kept_until(client: &Client, path: &ClusterPath, at: Time) -> Result<Opt
         return Ok(None);
     }
     let mut deaths = client.list_deaths(path.as_bytes(), at).await?;
-    let (mut found, mut newer) = (None, 0u32);
+    let mut found = None;
+    let mut newer = 0u32;
     while let Some(death) = deaths.next().await? {
         newer = newer.saturating_add(1);
         if death.was_there(at) {
@@ -235,7 +236,8 @@ mod tests {
         let present = |value| Said { value, left: Time::MAX, ends: Time::MAX };
         let before = |value, ends| Said { ends: Time(ends), ..present(value) };
         let from = |keep: &[Said], versions: &[Said]| {
-            let (keep, versions) = (keep.to_vec(), versions.to_vec());
+            let keep = keep.to_vec();
+            let versions = versions.to_vec();
             in_force_from(
                 &Rule { keep, versions, noncurrent: Noncurrent::default(), pins: Vec::new(), grace_ns: 0 },
                 Time(5),

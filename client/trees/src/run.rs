@@ -128,7 +128,8 @@ impl Run {
     where
         F: Future<Output = Result>,
     {
-        let (mut items, mut refused) = (items.into_iter(), false);
+        let mut items = items.into_iter();
+        let mut refused = false;
         let mut running: FuturesUnordered<F> = items.by_ref().take(FILES_AT_ONCE).map(&work).collect();
         while let Some(result) = running.next().await {
             refused |= self.is_refused(result)?;

@@ -69,7 +69,8 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let (run, mut summary) = (Run::new(self), Synced::default());
+            let run = Run::new(self);
+            let mut summary = Synced::default();
             let result = sync(&run, source, destination, options, None, &mut summary).await;
             run.finish(result, summary)
         })
@@ -100,8 +101,10 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let (run, mut summary) = (Run::new(self), Synced::default());
-            let (source, destination) = (Location::Cluster(from.clone()), Location::Cluster(to.clone()));
+            let run = Run::new(self);
+            let mut summary = Synced::default();
+            let source = Location::Cluster(from.clone());
+            let destination = Location::Cluster(to.clone());
             let result = match check_other_cluster(remote.client, &self.client) {
                 Ok(()) => sync(&run, &source, &destination, options, Some(remote), &mut summary).await,
                 refused => refused,

@@ -48,9 +48,11 @@ impl Trees {
         options: &'a TotalsOptions,
     ) -> Operation<'a, Totals> {
         Box::pin(async move {
-            let (run, totals) = (Run::new(self), Arc::<Mutex<Totals>>::default());
+            let run = Run::new(self);
+            let totals = Arc::<Mutex<Totals>>::default();
             let result = async {
-                let (found, path) = (stat_behind_links(view, path).await?, TreePath::from(path));
+                let found = stat_behind_links(view, path).await?;
+                let path = TreePath::from(path);
                 if !found.is_directory() {
                     totals.lock().count(found.inode, Some(&found));
                     return run.report(Event::Summed { path: &path, totals: *totals.lock() });

@@ -167,7 +167,8 @@ mod tests {
         let refused = |kind| ClientError::Refused { kind, reason: String::new(), path: String::new() };
         let local =
             |kind: ErrorKind| ClientError::Local { what: String::new(), error: Arc::new(kind.into()) };
-        let (file, path) = (eggs_proto::InodeId(1), String::new());
+        let file = eggs_proto::InodeId(1);
+        let path = String::new();
         let corrupt = ClientError::Corrupt { file, path: path.clone(), what: String::new() };
         let lost = ClientError::DataLost { file, path, offset: 0, missing: String::new() };
         for (error, continues) in [

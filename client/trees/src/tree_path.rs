@@ -31,7 +31,8 @@ impl TreePath {
 
     /// All of it.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let (mut names, mut step) = (Vec::new(), &self.0);
+        let mut names = Vec::new();
+        let mut step = &self.0;
         while let Some(TreePath(above)) = &step.above {
             names.extend([&*step.name, b"/"]);
             step = above;

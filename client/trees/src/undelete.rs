@@ -95,7 +95,8 @@ impl Trees {
         options: &'a UndeleteOptions,
     ) -> Operation<'a, Undeleted> {
         Box::pin(async move {
-            let (run, mut undeleted) = (Run::new(self), Undeleted::default());
+            let run = Run::new(self);
+            let mut undeleted = Undeleted::default();
             let result = undelete(&run, path, options, &mut undeleted).await;
             run.finish(result, undeleted)
         })
@@ -202,7 +203,8 @@ async fn undelete_inode(
 
 /// Restores the name itself.
 async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &UndeleteOptions) -> Result<Top> {
-    let (client, at) = (tree.run.client(), options.at);
+    let client = tree.run.client();
+    let at = options.at;
     let (inode, mut directory, death) = match client.death_of(path, at).await {
         Ok(death) => (death.target, death.directory, Some(death)),
         Err(error) if error.is_not_found() && at.is_unset() => {

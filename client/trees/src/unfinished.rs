@@ -51,7 +51,9 @@ impl Trees {
     /// Returns false if this user has begun no such copy on this host. Fails while the copy is running.
     pub fn remove_unfinished<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let (client, above, name) = (&self.client, path.parent(), path.name().unwrap_or_default());
+            let client = &self.client;
+            let above = path.parent();
+            let name = path.name().unwrap_or_default();
             let directory = client.directory(&above).await.about(&above)?;
             let (note, file, cookie) = match Note::take_put(client.cluster_id(), directory.inode(), name) {
                 Some((note, Some(Begun::Put { file, cookie, .. }))) => (note, InodeId(file), cookie),

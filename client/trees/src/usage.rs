@@ -102,7 +102,8 @@ impl Trees {
                 tokio::try_join!(self.client.directory(path), self.client.census_within(Census::PATIENCE))
                     .about(path)?;
             let usage = census.usage(top.inode()).await.about(path)?;
-            let (mut waiting, mut found) = (vec![(TreePath::from(path), top.inode(), usage)], Vec::new());
+            let mut waiting = vec![(TreePath::from(path), top.inode(), usage)];
+            let mut found = Vec::new();
             while let Some((path, inode, usage)) = waiting.pop() {
                 let has_own = usage.limits != Limits::default();
                 if usage.quotas > u64::from(has_own) {

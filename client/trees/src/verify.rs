@@ -77,7 +77,8 @@ impl Trees {
         options: &'a VerifyOptions,
     ) -> Operation<'a, Verification> {
         Box::pin(async move {
-            let (run, options) = (Run::new(self), options.clone());
+            let run = Run::new(self);
+            let options = options.clone();
             let verifier = Arc::new(VerifyTree {
                 run,
                 options,
@@ -163,7 +164,8 @@ impl VerifyTree {
         };
         self.run.progress().files(1);
         self.sum.lock().add(&verified);
-        let (path, verified) = (&path, &verified);
+        let path = &path;
+        let verified = &verified;
         self.run.report(match died_at {
             Some(died_at) => Event::VerifiedVersion { path, died_at, verified },
             None => Event::Verified { path, verified },

@@ -148,7 +148,8 @@ async fn visit_all(roots: Vec<Box<dyn Visit>>, in_order: bool, tolerate: Tolerat
     let mut ready: Vec<Job> = Job::stacked(roots, None).collect();
     // The directories that wait for their children, each with the number of those that are not left yet.
     let (mut parents, mut last_key) = (HashMap::<u64, (Job, usize)>::new(), 0);
-    let (mut running, mut refused) = (JoinSet::new(), false);
+    let mut running = JoinSet::new();
+    let mut refused = false;
     loop {
         let (mut job, result) = match ready.pop_if(|_| running.len() < DIRECTORIES_AT_ONCE) {
             Some(job) if in_order => job.step().await,

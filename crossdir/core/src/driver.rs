@@ -421,7 +421,8 @@ impl Driver {
     fn begin(&mut self, pending: Pending, recovered: bool, now: Time, out: &mut Vec<Output>) {
         let Pending { transaction, begin, started_at, cleared } = pending;
         let Some(steps) = steps_of(transaction, &begin) else { return };
-        let (locks, shards) = (steps.locks(), steps.shards());
+        let locks = steps.locks();
+        let shards = steps.shards();
         let owned = steps.owned();
         let running = Running {
             steps,

@@ -311,7 +311,8 @@ fn pending(view: &dyn Table) -> Result<Vec<(Pending, Option<pb::CrossdirReply>)>
     rows.into_iter()
         .map(|(transaction, row)| {
             let begin = schema::decode(&row.begin, "intent of a transaction")?;
-            let (started_at, cleared) = (Time(row.started_at), row.cleared);
+            let started_at = Time(row.started_at);
+            let cleared = row.cleared;
             Ok((Pending { transaction, begin, started_at, cleared }, row.reply))
         })
         .collect()

@@ -242,7 +242,8 @@ fn check_undelete(op: &pb::UndeleteInode) -> Result<(), pb::Error> {
 
 fn check_purge(op: &pb::PurgeInode) -> Result<(), pb::Error> {
     check_dead(op.directory, &op.name, op.died_at, op.target)?;
-    let (directory, target) = (InodeId(op.directory), InodeId(op.target));
+    let directory = InodeId(op.directory);
+    let target = InodeId(op.target);
     // The shard does that alone, faster.
     if !target.is_directory() && directory.shard() == target.shard() {
         return Err(CrossdirError::Malformed.with("the file is of its directory's shard"));

@@ -317,7 +317,8 @@ impl Cluster {
     /// Gives the root directory of a new cluster to the user of this process, who could not write there through a mount otherwise. A root
     /// whose attributes were ever changed stays as it is.
     pub fn own_root(&self) -> BoxFuture<'static, Result<(), ClientError>> {
-        let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
+        let uid = rustix::process::geteuid();
+        let gid = rustix::process::getegid();
         // With the secret, it does not matter what login this user has.
         let builder = self.client().timeout(NOTE_MAX);
         Box::pin(async move {

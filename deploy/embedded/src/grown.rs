@@ -79,7 +79,8 @@ impl Grown {
                 shuckle.expect_other_hosts();
             }
             if stored.as_ref() != Some(&self) {
-                let (grown, data) = (self.clone(), data.clone());
+                let grown = self.clone();
+                let data = data.clone();
                 match tokio::task::spawn_blocking(move || grown.store(&data)).await {
                     Ok(Ok(())) => stored = Some(self.clone()),
                     failed => tracing::debug!(?failed, "the other hosts are not recorded yet"),

@@ -121,7 +121,8 @@ impl RunningHost {
 
     /// Records in `data` which hosts join this one.
     pub fn follow_others(&mut self, grown: Grown, data: PathBuf) {
-        let (shuckle, stop) = (Arc::clone(&self.shuckle), self.stop.clone());
+        let shuckle = Arc::clone(&self.shuckle);
+        let stop = self.stop.clone();
         self.tasks.spawn(async move {
             stop.run_until_cancelled(grown.follow(data, &shuckle)).await;
             Ok(())
@@ -138,14 +139,23 @@ impl RunningHost {
 
     fn run(&mut self, parts: &Parts, cluster: ClusterId) {
         let advertised = parts.advertised.clone();
-        let (service, stop) = (Arc::clone(&self.shuckle), self.stop.clone());
+        let service = Arc::clone(&self.shuckle);
+        let stop = self.stop.clone();
         self.tasks.spawn(async move { Ok(service.run(stop).await?) });
-        let (service, address, stop) = (Arc::clone(&self.shard), advertised.clone(), self.stop.clone());
+        let service = Arc::clone(&self.shard);
+        let address = advertised.clone();
+        let stop = self.stop.clone();
         self.tasks.spawn(async move { service.run(&address, stop).await.map_err(StartError::Shard) });
-        let (service, address, stop) = (Arc::clone(&self.crossdir), advertised.clone(), self.stop.clone());
+        let service = Arc::clone(&self.crossdir);
+        let address = advertised.clone();
+        let stop = self.stop.clone();
         self.tasks.spawn(async move { service.run(&address, stop).await.map_err(StartError::Crossdir) });
-        let (service, host, stop) = (self.blockd.clone(), self.name.clone(), self.stop.clone());
-        let (shuckles, secret, address) = (parts.shuckles.clone(), parts.secret.clone(), advertised.clone());
+        let service = self.blockd.clone();
+        let host = self.name.clone();
+        let stop = self.stop.clone();
+        let shuckles = parts.shuckles.clone();
+        let secret = parts.secret.clone();
+        let address = advertised.clone();
         self.tasks.spawn(async move {
             let registry = match Registry::join(&shuckles, Some(secret.clone()), Some(cluster), &stop).await {
                 Err(JoinError::Stopped { .. }) => return Ok(()),
@@ -241,7 +251,8 @@ impl RunningHost {
         }
         self.blockd.stop().await;
         let RunningHost { shuckle, shard, crossdir, .. } = self;
-        let (shard, crossdir) = (Arc::into_inner(shard), Arc::into_inner(crossdir));
+        let shard = Arc::into_inner(shard);
+        let crossdir = Arc::into_inner(crossdir);
         let stopped = tokio::task::spawn_blocking(move || {
             std::thread::scope(|scope| {
                 scope.spawn(|| {
@@ -273,7 +284,8 @@ fn health(
 ) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
     let blockd = blockd.health();
     let shuckle = shuckle.health();
-    let (shard, crossdir) = (Arc::downgrade(shard), Arc::downgrade(crossdir));
+    let shard = Arc::downgrade(shard);
+    let crossdir = Arc::downgrade(crossdir);
     move || {
         let stopping = || "stopping".to_owned();
         shuckle()?;

@@ -60,7 +60,8 @@ struct Store {
 
 impl Store {
     fn options(&self) -> Options {
-        let (directory, store) = (self.directory.path().to_owned(), self.directory.store());
+        let directory = self.directory.path().to_owned();
+        let store = self.directory.store();
         Options { name: self.name, directory, store, lease: false, snapshot_bytes_per_second: 0 }
     }
 

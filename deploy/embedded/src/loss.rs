@@ -157,7 +157,8 @@ fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
     };
     let paths = sites.iter().map(|site| word(&site.path)).collect::<Vec<_>>().join(" ");
     let aside = |store: &PathBuf| format!("mv {} {} && ", word(store), word(&store.with_extension("old")));
-    let (what, first) = (&lost.what, lost.left.iter().map(aside).collect::<String>());
+    let what = &lost.what;
+    let first = lost.left.iter().map(aside).collect::<String>();
     let why = format!(
         "the disks belong to a cluster whose metadata is not here: {what}. No new cluster was created. If the metadata is only \
          not mounted, or elsewhere, start with it.{of_others} {how}: {first}eggsctl restore {paths} --data {}",

@@ -76,7 +76,8 @@ struct Version {
 
 impl Manifest {
     pub(crate) fn new(hosts: u32, disks: usize) -> Self {
-        let (free, rows) = (BTreeSet::new(), Vec::new());
+        let free = BTreeSet::new();
+        let rows = Vec::new();
         Manifest {
             format: FORMAT,
             hosts,

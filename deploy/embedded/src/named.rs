@@ -93,7 +93,8 @@ impl Named {
     }
 
     fn new(site: &Site, class: u8) -> Named {
-        let (path, mount) = (site.path.clone(), site.mount.clone());
+        let path = site.path.clone();
+        let mount = site.mount.clone();
         Named { path, id: BlockServiceId(0), class, mount, state: State::New }
     }
 }
@@ -157,7 +158,8 @@ impl Naming<'_> {
             let found = numbers.iter().find(|&&other| self.sites[other].id() == id);
             let Some(&other) = found.filter(|_| self.sites[n].id() != id) else { continue };
             self.sites.swap(n, other);
-            let (one, two) = (self.layout.named[&n].clone(), self.layout.named[&other].clone());
+            let one = self.layout.named[&n].clone();
+            let two = self.layout.named[&other].clone();
             self.layout
                 .named
                 .insert(n, Named { path: two.path.clone(), mount: two.mount.clone(), ..one.clone() });
@@ -186,7 +188,8 @@ impl Naming<'_> {
 
     /// What becomes of a named place. `again`: it was given at this start, too.
     fn judge(&self, n: usize, again: Option<&Given>) -> Named {
-        let (named, site) = (&self.layout.named[&n], &self.sites[n]);
+        let named = &self.layout.named[&n];
+        let site = &self.sites[n];
         let is_free = self.layout.is_free(n);
         let is_replaced = self.replaced.contains(&named.id) || (is_free && again.is_some());
         let why = match &site.found {

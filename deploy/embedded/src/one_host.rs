@@ -120,7 +120,8 @@ impl HostSettings {
     }
 
     async fn parts(&self, listener: &TcpListener) -> anyhow::Result<Parts> {
-        let (folder, peers) = (self.data.data.clone(), &self.founding.peers);
+        let folder = self.data.data.clone();
+        let peers = &self.founding.peers;
         let io_error = |error| StartError::Io { path: folder.clone(), error };
         let advertised = self.common.advertised(listener.local_addr().map_err(io_error)?, peers).await;
         let advertised = advertised.map_err(anyhow::Error::msg)?;

@@ -136,7 +136,8 @@ mod tests {
     #[test]
     fn named_disks_replace_the_folders_that_a_restore_has_only_planned() {
         let directory = tempfile::tempdir().unwrap();
-        let (data, disk) = (directory.path().join("data"), directory.path().join("disk"));
+        let data = directory.path().join("data");
+        let disk = directory.path().join("disk");
         fs::create_dir(&data).unwrap();
         fs::create_dir(&disk).unwrap();
         let cluster = ClusterId([7; 16]);

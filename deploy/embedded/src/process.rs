@@ -21,7 +21,8 @@ pub struct PidFile {
 impl PidFile {
     /// Names this process, which must have the data directory open.
     pub fn create(data: &Path) -> io::Result<PidFile> {
-        let (new, path) = (data.join(PID_FILE_NEW), data.join(PID_FILE));
+        let new = data.join(PID_FILE_NEW);
+        let path = data.join(PID_FILE);
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&new)?;
         file.lock()?;
         writeln!(file, "{}", std::process::id())?;

@@ -19,7 +19,8 @@ pub(crate) struct Lost {
 
 pub(crate) fn lost(layout: &Layout) -> Option<Lost> {
     PARTS.into_iter().find_map(|part| {
-        let (mut losses, mut left) = (Vec::new(), Vec::new());
+        let mut losses = Vec::new();
+        let mut left = Vec::new();
         for store in (0..layout.hosts).map(|host| layout.folder(host).join(part)) {
             match loss(&store, part) {
                 Some(loss) => losses.push(loss),

@@ -223,8 +223,8 @@ impl Mount {
         to: &NameInDir,
         how: Renaming,
     ) -> Result<Option<Time>, Failure> {
-        let (mut old, mut new) =
-            (self.cluster.directory(from.directory)?, self.cluster.directory(to.directory)?);
+        let mut old = self.cluster.directory(from.directory)?;
+        let mut new = self.cluster.directory(to.directory)?;
         // The policy `object-lock` can forbid the rename of a directory.
         let may_be_directory = how == Renaming::Exchange || known.is_some_and(InodeId::is_directory);
         // Only both together tell which quotas are entered.
@@ -393,7 +393,8 @@ impl Mount {
 
     /// Makes a call. A file that was opened is kept under its handle.
     pub async fn answer(self: &Arc<Self>, id: RequestId, question: &Question) -> Result<Answer, Failure> {
-        let (cluster, request) = (&self.cluster, &question.request);
+        let cluster = &self.cluster;
+        let request = &question.request;
         let node = request.about().1.map(|(node, _)| node);
         if request.writes() {
             self.writable.check_not_cut_off()?;

@@ -29,7 +29,9 @@ pub(crate) fn spawn<T: Send + 'static>(
     (tasks, runtime): (&TaskTracker, &Handle),
     work: impl Future<Output = T> + Send + 'static,
 ) -> Task<Option<T>> {
-    let (mut work, context, runtime) = (Box::pin(tasks.track_future(work)), runtime.clone(), runtime.clone());
+    let mut work = Box::pin(tasks.track_future(work));
+    let context = runtime.clone();
+    let runtime = runtime.clone();
     // Timers and what the task spawns belong to the runtime, wherever the task runs.
     let within = poll_fn(move |polling| {
         let _entered = context.enter();
@@ -83,7 +85,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_thread_runs_what_it_wakes_but_not_for_ever() {
-        let (tasks, runtime) = (TaskTracker::new(), Handle::current());
+        let tasks = TaskTracker::new();
+        let runtime = Handle::current();
         let (first, mut woken) = oneshot::channel();
         let mut chain = Vec::new();
         for _ in 0..2 * RUNS_MAX {

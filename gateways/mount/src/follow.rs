@@ -132,7 +132,8 @@ impl Mount {
         let _turn = self.moves.of(node).lock_owned().await;
         for _ in 0..TRIES_MAX {
             let Some(open) = self.names().open_version(node) else { break };
-            let (version, size) = (open.attributes.inode, open.attributes.size);
+            let version = open.attributes.inode;
+            let size = open.attributes.size;
             let (newest, same) = match self.newest(node, &open).await? {
                 Some(newest) if self.cluster.begins_with(&newest, version, size).await? => (newest, size),
                 // An NFS client has one handle for all versions.

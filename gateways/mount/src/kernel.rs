@@ -261,7 +261,8 @@ impl Filesystem for Kernel {
         reply: ReplyAttr,
     ) {
         let mode = mode.map(|mode| mode & PERMISSIONS);
-        let (mtime, atime) = (mtime.map(time), atime.map(time));
+        let mtime = mtime.map(time);
+        let atime = atime.map(time);
         let changes = Changes { mode, uid, gid, mtime, atime, removes_setid };
         // Before fallocate(2), the kernel asks for no change at all, and means this one.
         let is_empty = size.is_none() && changes == Changes::default();
@@ -269,7 +270,8 @@ impl Filesystem for Kernel {
         if changes.removes_setid && mode.is_none() {
             changes.mode = self.mode_after_stranger(header, node(ino));
         }
-        let (node, responder) = (node(ino), Slot::Attributes(reply).of("setattr", header));
+        let node = node(ino);
+        let responder = Slot::Attributes(reply).of("setattr", header);
         let Some(size) = size else {
             return self.ask(Request::SetAttributes { node, changes }, responder);
         };
@@ -375,7 +377,8 @@ impl Filesystem for Kernel {
         let Some((_, how)) = known.into_iter().find(|(known, _)| *known == flags) else {
             return responder.send(Err(Errno::INVAL));
         };
-        let (from, to) = ((node(parent), bytes(name)), (node(new_parent), bytes(new_name)));
+        let from = (node(parent), bytes(name));
+        let to = (node(new_parent), bytes(new_name));
         self.ask(Request::Rename { from, to, how, whiteout, thread: header.pid() }, responder);
     }
 
@@ -593,7 +596,9 @@ impl Filesystem for Kernel {
             XATTR_REPLACE => When::There,
             _ => When::Always,
         };
-        let (node, name, value) = (node(ino), bytes(name), Bytes::copy_from_slice(value));
+        let node = node(ino);
+        let name = bytes(name);
+        let value = Bytes::copy_from_slice(value);
         let request = if is_acl(&name) {
             // `cp -a` sets an ACL for every file, and the groups decide only about this bit.
             let has_setgid = self.mount.names().mode(node) & SETGID != 0;
@@ -735,7 +740,8 @@ impl Filesystem for Kernel {
         reply: ReplyWrite,
     ) {
         // The reply has 32 bits, and the program asks again for the rest.
-        let (from, length) = ((node(from_ino), handle(from_fh)), u32::try_from(length).unwrap_or(u32::MAX));
+        let from = (node(from_ino), handle(from_fh));
+        let length = u32::try_from(length).unwrap_or(u32::MAX);
         let request = FileRequest::Copy { from, at, offset, length };
         self.ask_file((ino, fh), request, Slot::Written(reply).of("copy_file_range", header));
     }

@@ -301,7 +301,8 @@ impl Mount {
             file.last_handle = Some(self.names().last_handle());
         }
         let is_trusted = file.lease.as_ref().is_none_or(|lease| lease.is_trusted());
-        let (started, mut replies) = (self.locks().started, Vec::new());
+        let started = self.locks().started;
+        let mut replies = Vec::new();
         for output in state.core.step(key, event, started.elapsed(), is_trusted) {
             let mount = Arc::clone(self);
             match output {

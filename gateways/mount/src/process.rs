@@ -106,12 +106,14 @@ pub fn serve_at<'a>(
     ready: &'a dyn Fn(),
 ) -> LocalBoxFuture<'a, Result<(), ServeError>> {
     Box::pin(async move {
-        let (mountpoint, manager) = (&pending.mountpoint().to_owned(), Arc::clone(&pending.manager));
+        let mountpoint = &pending.mountpoint().to_owned();
+        let manager = Arc::clone(&pending.manager);
         let keeps_mounted = manager.keeps_mounted;
         let health = pending.health();
         eggs_client::internal::Internal(&client).make_calls_on(calls_threads().map_err(ServeError::Kernel)?);
         let mount = Arc::new(find(client, &pending, options, more).await?);
-        let (beginning, said) = (Arc::clone(&mount), options.clone());
+        let beginning = Arc::clone(&mount);
+        let said = options.clone();
         let session = blocking(move || pending.begin(&beginning, &said)).await.map_err(ServeError::Kernel)?;
         let Some(session) = session else { return Ok(()) };
         let connection = Arc::clone(&session.connection);
@@ -119,7 +121,8 @@ pub fn serve_at<'a>(
         let watching = AbortOnDropHandle::new(tokio::spawn(enforce_deadlines(Arc::downgrade(&mount))));
         let reporting = report_alive(Arc::clone(&mount), Arc::clone(&connection), manager);
         let _reporting = AbortOnDropHandle::new(tokio::spawn(reporting));
-        let (first, unmounted) = (first_report(&mount, mountpoint, options), CancellationToken::new());
+        let first = first_report(&mount, mountpoint, options);
+        let unmounted = CancellationToken::new();
         mount.spawn(heartbeat(Arc::clone(&mount), first, unmounted.clone()));
         let answering = answer_umount(&mount, &connection, options.grace);
         health.begin(&mount, &connection);
@@ -142,7 +145,8 @@ pub fn serve_at<'a>(
         let lost = end(&mount, options.grace).await;
         let ended = if lost.is_empty() { Ok(()) } else { Err(ServeError::Lost(named(&lost))) };
         mount.note_state(&ended.as_ref().err().map_or_else(|| STORED.to_owned(), ToString::to_string));
-        let (has_ended, place) = (session.ended.is_cancelled(), mountpoint.to_owned());
+        let has_ended = session.ended.is_cancelled();
+        let place = mountpoint.to_owned();
         if let Err(error) = blocking(move || session.join()).await {
             tracing::warn!(%error, "the connection with the kernel ended with an error");
         }
@@ -326,7 +330,8 @@ async fn find_moved(cluster: &Cluster, mountpoint: &Path, options: &Options) -> 
 }
 
 async fn stage_directory(mountpoint: &Path, options: &Options) -> io::Result<PathBuf> {
-    let (directory, place) = (options.stage.directory.clone(), mountpoint.to_owned());
+    let directory = options.stage.directory.clone();
+    let place = mountpoint.to_owned();
     let prepared = blocking(move || prepare_stage(&directory, &place));
     match tokio::time::timeout(options.grace / 2, prepared).await.unwrap_or_else(|late| Err(late.into())) {
         Err(error) if is_of_disk(&error) => {
@@ -358,7 +363,8 @@ async fn end(mount: &Arc<Mount>, grace: Duration) -> Vec<String> {
 
 /// Lets nobody else in, and waits for the programs that use the mount. Copies of it may stay for ever, so there only open files count.
 async fn detach(mount: &Mount, mountpoint: &Path, session: &Session, grace: Duration) {
-    let (place, connection) = (mountpoint.to_owned(), Arc::clone(&session.connection));
+    let place = mountpoint.to_owned();
+    let connection = Arc::clone(&session.connection);
     let is_used = blocking(move || match connection.is_at(&place).then(|| unmount(&place, false)) {
         Some(Err(_)) => unmount(&place, true).map(|()| true),
         _ => Ok(false),

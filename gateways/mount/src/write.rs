@@ -132,7 +132,9 @@ impl Mount {
     ) -> Result<(), Errno> {
         let file = self.writable_file(asked, handle)?;
         let writes = how.changes();
-        let (appends, empties, creates) = (how.append, how.empty, is_new && writes);
+        let appends = how.append;
+        let empties = how.empty;
+        let creates = is_new && writes;
         let opener = Opener { thread: how.thread, writes, appends, empties, creates };
         let by_name = asked.place.is_some() && asked.found.attributes.inode != UNPUBLISHED;
         file.open(handle, opener, by_name).await?;
@@ -235,12 +237,14 @@ impl Mount {
         let replaced = self.names().written_at(to);
         // Both names may be links to one file.
         let is_other = self.names().written_at(from) != replaced;
-        let (moved, other) = (self.written_at(from), self.written_at(to).filter(|_| is_other));
+        let moved = self.written_at(from);
+        let other = self.written_at(to).filter(|_| is_other);
         // Whoever renames a file says that it is ready.
         for file in moved.iter().chain(other.iter().filter(|_| how == Renaming::Exchange)) {
             file.sync().await?;
         }
-        let (moved, other) = (paused(moved.as_ref()).await?, paused(other.as_ref()).await?);
+        let moved = paused(moved.as_ref()).await?;
+        let other = paused(other.as_ref()).await?;
         self.locks().covers(to).await?;
         let renamed = self.rename_in_cluster(id, (from, known.filter(|_| moved.is_none())), to, how).await;
         self.doubt_locks_at(to);

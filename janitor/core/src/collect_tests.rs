@@ -200,10 +200,12 @@ fn it_looks_again_when_less_is_kept() {
 fn look(rule: &Rule, deaths: &BTreeSet<(u8, u64)>, skips: bool) -> (Vec<Entry>, Time, usize) {
     let mut entries: Vec<_> = deaths.iter().map(|&(name, hours)| (name, ago(hours))).collect();
     entries.sort_unstable();
-    let (mut visit, mut judged) = (Visit::new(rule.clone(), NOW), Vec::new());
+    let mut visit = Visit::new(rule.clone(), NOW);
+    let mut judged = Vec::new();
     for (name, died_at) in entries {
         if !skips || died_at < visit.skips_since() {
-            let (name, created_at) = (vec![name].into(), died_at.0 - HOUR);
+            let name = vec![name].into();
+            let created_at = died_at.0 - HOUR;
             judged.extend(visit.entry(Entry { name, created_at, died_at: died_at.0, ..Entry::default() }));
         }
     }

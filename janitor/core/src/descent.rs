@@ -80,7 +80,8 @@ impl Descent {
         let (mut children, gone): (Vec<_>, Vec<_>) =
             std::mem::take(&mut node.children).into_iter().partition(|child| left.filled.contains(child));
         self.forget(gone);
-        let (mut waits_for, mut looks_again) = (0, false);
+        let mut waits_for = 0;
+        let mut looks_again = false;
         for child in left.filled {
             let has_room = self.nodes.len() < DIRECTORIES_MAX;
             let node = match self.nodes.entry(child) {
@@ -110,7 +111,8 @@ impl Descent {
                 return self.ready.push(directory);
             }
             node.done = Some(is_empty);
-            let (parent, children) = (node.parent, std::mem::take(&mut node.children));
+            let parent = node.parent;
+            let children = std::mem::take(&mut node.children);
             self.forget(children);
             let Some((parent, node)) = parent.and_then(|id| Some((id, self.nodes.get_mut(&id)?))) else {
                 return;
@@ -170,7 +172,8 @@ mod tests {
 
         /// Up to four looks are under way, and `order` chooses the one that ends. Returns the number of looks.
         fn round(&mut self, due: Vec<InodeId>, order: &[Index]) -> usize {
-            let (mut descent, mut under_way) = (Descent::new(due), Vec::new());
+            let mut descent = Descent::new(due);
+            let mut under_way = Vec::new();
             for looks in 0.. {
                 while under_way.len() < 4
                     && let Some(directory) = descent.take()

@@ -214,7 +214,8 @@ pub(crate) mod tests {
     /// Copies of one byte on these disks; block 100 + index.
     pub(crate) fn span(on: &[u64]) -> pb::Span {
         let block = |(block, &block_service)| pb::Block { block_service, block, ..pb::Block::default() };
-        let (parity, blocks) = (on.len() as u32 - 1, (100..).zip(on).map(block).collect());
+        let parity = on.len() as u32 - 1;
+        let blocks = (100..).zip(on).map(block).collect();
         let blocks = pb::Blocks { data: 1, parity, stripes: 1, cell_size: 1, blocks, copy: None, fit: 0 };
         pb::Span { storage_class: 2, blocks: Some(blocks), ..pb::Span::default() }
     }

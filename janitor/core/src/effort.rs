@@ -200,8 +200,10 @@ mod tests {
     /// The most seconds that the collector is late in a day, and whether health warns at its end. The writer makes `rate` dead
     /// entries a second. Each request waits 50 ms behind those of the writer, and an entry takes 50 µs.
     fn day_beside_writer(rate: u64) -> (u64, bool) {
-        let (mut lateness, mut latest) = (Lateness::default(), 0);
-        let (mut round_began, mut left) = (0, 0);
+        let mut lateness = Lateness::default();
+        let mut latest = 0;
+        let mut round_began = 0;
+        let mut left = 0;
         for now in 1..86_400 {
             if left == 0 && now >= round_began + INTERVAL.as_secs() {
                 lateness.found(Some(second(round_began)), second(now));
@@ -229,8 +231,11 @@ mod tests {
 
     /// The most seconds for which an entry waits after the fifth minute, and the effort an hour after the writer has stopped.
     fn hour_beside_writer(rate: u64) -> (u64, Effort) {
-        let (mut momentum, mut longest) = (Momentum::default(), 0);
-        let (mut round_began, mut oldest, mut left) = (0, 0, 0);
+        let mut momentum = Momentum::default();
+        let mut longest = 0;
+        let mut round_began = 0;
+        let mut oldest = 0;
+        let mut left = 0;
         for now in 1..3600 {
             if left == 0 && now >= round_began + INTERVAL.as_secs() {
                 momentum.begin(second(now));

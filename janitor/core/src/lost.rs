@@ -159,7 +159,9 @@ impl Watch {
                 pb::RepairHold::TooMany if left.is_zero() => verdict.too_many.push(id),
                 _ => {}
             }
-            let (block_service, seconds_left, hold) = (id.0, left.as_secs(), hold.into());
+            let block_service = id.0;
+            let seconds_left = left.as_secs();
+            let hold = hold.into();
             verdict.outlooks.push(pb::RepairOutlook { block_service, seconds_left, hold });
         }
         verdict
@@ -262,7 +264,8 @@ mod tests {
 
     /// Whether what is away in these hosts for long is given up.
     fn given_up(hosts: &[&[u32]], given_up: &[u64]) -> bool {
-        let (mut watch, disks) = (Watch::default(), on_hosts(hosts));
+        let mut watch = Watch::default();
+        let disks = on_hosts(hosts);
         let given_up = ids(given_up.iter().copied());
         watch.look(&disks, &given_up, &limits(10, 2), Time(SECOND));
         let verdict = watch.look(&disks, &given_up, &limits(10, 2), Time(11 * SECOND));

@@ -21,7 +21,8 @@ pub struct Mark {
 
 /// The versions that are worth restriping. `marks` has the oldest first.
 pub fn worth_restriping(marks: &[Mark]) -> BTreeSet<InodeId> {
-    let (mut identities, mut worth) = (BTreeSet::new(), BTreeSet::new());
+    let mut identities = BTreeSet::new();
+    let mut worth = BTreeSet::new();
     for mark in marks.iter().rev() {
         let is_last = identities.insert(mark.identity);
         if !mark.is_dead || (is_last && mark.is_lent) {

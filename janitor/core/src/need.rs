@@ -30,7 +30,8 @@ impl Need {
     /// What a span needs. `bad`: blocks that are known to be missing or damaged although their disk is here.
     pub fn of(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, BlockId)>) -> Need {
         let part = |block: &pb::Block| {
-            let (service, id) = (BlockServiceId(block.block_service), BlockId(block.block));
+            let service = BlockServiceId(block.block_service);
+            let id = BlockId(block.block);
             let wanted_away = disks.get(service).is_none_or(crate::Disk::to_be_emptied);
             match disks.presence(service) {
                 // A bad block of a disk that is away is bad when it is back: better made anew now.
@@ -185,7 +186,8 @@ mod tests {
         /// JA-1, JA-3: every block is in at most one list, and what is lost is so by the parity.
         #[test]
         fn every_block_is_judged_once(data in 1u32..17, parity in 0u32..17, bits in prop::collection::vec(0u32..32, 32)) {
-            let (span, disks) = (span(data, parity), disks(&bits));
+            let span = span(data, parity);
+            let disks = disks(&bits);
             let need = Need::of(&span, &disks, &BTreeSet::new());
             let all: Vec<u32> = need.rebuild.iter().chain(&need.copy).chain(&need.away).copied().collect();
             let distinct: BTreeSet<u32> = all.iter().copied().collect();

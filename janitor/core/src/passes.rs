@@ -140,7 +140,8 @@ impl Passes {
         let before =
             self.past.extract_if(.., |past| past.shape == shape).last().filter(|_| !outcome.has_moved);
         let pause = before.map_or(AGAIN, |past| past.pause.saturating_mul(2)).min(self.pause_max);
-        let (spans, unmoved) = (count.spans, (!outcome.has_moved).then_some(count.spans));
+        let spans = count.spans;
+        let unmoved = (!outcome.has_moved).then_some(count.spans);
         self.past.push(Past { shape, spans, unmoved, ended: now, pause, is_whole: outcome.is_whole });
     }
 }
@@ -178,7 +179,8 @@ mod tests {
 
     /// The passes of 100 s, none of which moves anything: the second, and the most blocks in one domain.
     fn passes(at: impl Fn(u64) -> (pb::SpanCounts, Disks), is_repairing: bool) -> Vec<(u64, u32)> {
-        let (mut passes, mut all) = (Passes::new(Duration::from_secs(40)), Vec::new());
+        let mut passes = Passes::new(Duration::from_secs(40));
+        let mut all = Vec::new();
         for second in 0..100 {
             let (now, (counts, disks)) = (Duration::from_secs(second), at(second));
             if let Some(count) = passes.next(&counts, &disks, now, is_repairing) {

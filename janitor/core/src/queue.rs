@@ -191,7 +191,8 @@ mod tests {
 
     #[test]
     fn that_there_was_no_room_is_forgotten_when_other_disks_take_blocks() {
-        let (mut no_room, disk) = (NoRoom::new(2), |flags| disk("a", flags));
+        let mut no_room = NoRoom::new(2);
+        let disk = |flags| disk("a", flags);
         no_room.look(&numbered([disk(0), disk(NO_WRITE)]));
         assert_eq!([1, 1, 2, 3].map(|file| no_room.insert(key(file))), [true, false, true, false]);
         assert_eq!([1, 2, 3].map(|file| no_room.contains(key(file))), [true, true, false], "bounded");
@@ -212,7 +213,8 @@ mod tests {
         #[test]
         fn the_most_urgent_stay(offers in prop::collection::vec((-2i32..4, any::<bool>()), 0..200), max in 1usize..50) {
             let mut queue = Queue::new(max);
-            let (mut all, mut waiting) = (Vec::new(), BTreeSet::new());
+            let mut all = Vec::new();
+            let mut waiting = BTreeSet::new();
             for (file, (redundancy, only_to_move)) in (0u64..).zip(offers) {
                 let left = queue.offer(key(file), urgency(redundancy, only_to_move));
                 all.push((urgency(redundancy, only_to_move), key(file)));

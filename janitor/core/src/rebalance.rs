@@ -306,7 +306,8 @@ mod tests {
         let blocks = [1, beside].map(|block_service| pb::Block { block_service, ..Default::default() });
         let blocks = pb::Blocks { blocks: blocks.to_vec(), stripes: 1, cell_size: 100, ..Default::default() };
         let spans = [pb::Span { blocks: Some(blocks), ..Default::default() }];
-        let (all, mut listed) = (disks(&[(0, 0); 4]), 0);
+        let all = disks(&[(0, 0); 4]);
+        let mut listed = 0;
         'pages: while let Some((shard, after)) = choice.next_page() {
             let counters = (after.counter() + 1..=files).filter(|_| shard.0 == 9).take(100);
             let ids = counters.map(|counter| InodeId::new(eggs_proto::InodeType::File, shard, counter).0);
@@ -335,7 +336,8 @@ mod tests {
     fn janitors_together_move_what_a_plan_asks_for_and_list_little_more() {
         let plan = to_fourth(60_000);
         for count in [1, 3, 6] {
-            let (mut cursors, mut chosen) = (vec![Cursor::default(); count as usize], BTreeSet::new());
+            let mut cursors = vec![Cursor::default(); count as usize];
+            let mut chosen = BTreeSet::new();
             for plans in 1..=3 {
                 for (index, cursor) in (0..).zip(&mut cursors) {
                     let choice = Choice::new(&plan, Share::new(index, count), cursor, Time(1));
@@ -350,13 +352,16 @@ mod tests {
 
     #[test]
     fn a_disk_on_which_nothing_can_move_is_listed_once_and_in_parts() {
-        let (plan, mut cursor, files) = (to_fourth(60_000), Cursor::default(), 40_000);
+        let plan = to_fourth(60_000);
+        let mut cursor = Cursor::default();
+        let files = 40_000;
         let mut listed =
             |plan: &Plan, now| choose(Choice::new(plan, Share::ALL, &mut cursor, now), files, 4).1;
         let plans = [(); 5].map(|()| listed(&plan, Time(1)));
         assert!(plans.iter().all(|&listed| listed < FILES_MAX + 100) && plans[3..] == [0, 0], "{plans:?}");
         assert!(plans.iter().sum::<usize>() >= files as usize);
-        let (fuller, later) = (to_fourth(70_000), Time(1).saturating_add(FRUITLESS_PAUSE));
+        let fuller = to_fourth(70_000);
+        let later = Time(1).saturating_add(FRUITLESS_PAUSE);
         assert_eq!(listed(&plan, later), 0, "the cluster is idle");
         assert_eq!(listed(&fuller, Time(1)), 0, "too soon");
         assert!(listed(&fuller, later) > 0);
@@ -368,7 +373,8 @@ mod tests {
 
     #[test]
     fn a_disk_is_listed_again_if_a_shard_did_not_answer() {
-        let (plan, mut cursor) = (to_fourth(60_000), Cursor::default());
+        let plan = to_fourth(60_000);
+        let mut cursor = Cursor::default();
         let mut choice = Choice::new(&plan, Share::ALL, &mut cursor, Time(1));
         choice.skip_shard();
         choose(choice, 10, 4);

@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn a_file_counts_once_and_only_without_redundancy() {
-        let (disks, missing) = (disks(&[0, LOST, LOST, 0, LOST]), ids([2, 3, 5]));
+        let disks = disks(&[0, LOST, LOST, 0, LOST]);
+        let missing = ids([2, 3, 5]);
         let left =
             |spans: &[pb::Span]| [2, 3, 5].map(|at| none_left(spans, BlockServiceId(at), &disks, &missing));
         assert_eq!(left(&[span(&[1, 2, 4])]), [None; 3], "it can lose one more");

@@ -38,7 +38,8 @@ pub struct Rounds {
 impl Rounds {
     /// `interval`: the longest time between two rounds.
     pub fn new(interval: Duration) -> Rounds {
-        let (all, taking) = (Domains::new(), Domains::new());
+        let all = Domains::new();
+        let taking = Domains::new();
         Rounds {
             interval,
             all,
@@ -53,7 +54,8 @@ impl Rounds {
 
     /// Takes in the disks as they are now. Call it during rounds, too.
     pub fn see(&mut self, disks: &Disks, now: Duration) {
-        let (all, taking) = (domains(disks, |_| true), domains(disks, Disk::takes_blocks));
+        let all = domains(disks, |_| true);
+        let taking = domains(disks, Disk::takes_blocks);
         // What was written while a failure domain took no blocks is crowded into the others. So a round follows its return.
         if all != self.all || !taking.is_subset(&self.taking) {
             self.changed = Some(now);
@@ -111,7 +113,8 @@ mod tests {
     /// The seconds at which rounds begin in 200 s. Each takes 20 s, and the interval is 100 s. `hosts` has the flags of each host at a
     /// second.
     fn begins(hosts: impl Fn(u64) -> Vec<u32>, fails: Range<u64>) -> Vec<u64> {
-        let (mut rounds, mut begun) = (Rounds::new(Duration::from_secs(100)), Vec::new());
+        let mut rounds = Rounds::new(Duration::from_secs(100));
+        let mut begun = Vec::new();
         for second in 0..200 {
             let now = Duration::from_secs(second);
             let host = |(id, flags): (u64, u32)| (BlockServiceId(id), disk(&id.to_string(), flags));
@@ -163,7 +166,8 @@ mod tests {
 
     #[test]
     fn a_round_is_owed_from_the_silence_of_a_host_until_it_has_ended() {
-        let (mut rounds, at) = (Rounds::new(Duration::from_secs(100)), Duration::from_secs);
+        let mut rounds = Rounds::new(Duration::from_secs(100));
+        let at = Duration::from_secs;
         let hosts = |flags| [(BlockServiceId(1), disk("a", flags))].into_iter().collect();
         rounds.see(&hosts(0), at(0));
         assert!(rounds.is_owed() && rounds.begin(at(0)) && rounds.is_owed());

@@ -66,7 +66,8 @@ impl Round {
 
     /// Notes a listed file, and returns whether this janitor checks it now.
     pub fn checks(&mut self, file: &pb::StoredFile, share: Share, period: Duration, now: Time) -> bool {
-        let (scrubbed, created) = (Time(file.scrubbed_at), Time(file.created_at));
+        let scrubbed = Time(file.scrubbed_at);
+        let created = Time(file.created_at);
         let is_overdue = overdue(scrubbed, created, period, now);
         if !share.has(InodeId(file.file)) {
             return self.helps && is_overdue;
@@ -98,7 +99,8 @@ mod tests {
 
     #[test]
     fn files_of_other_shares_are_checked_when_they_are_overdue_and_the_own_ones_are_not() {
-        let (period, share) = (Duration::from_secs(100), Share::new(0, 2));
+        let period = Duration::from_secs(100);
+        let share = Share::new(0, 2);
         let check = |round: &mut Round, own: bool, age: u64| {
             let file = (1..).find(|&file| share.has(InodeId(file)) == own).unwrap();
             let file = pb::StoredFile { file, scrubbed_at: (1020 - age) * SECOND, ..Default::default() };

@@ -89,7 +89,8 @@ mod tests {
 
     fn visit(hour: u64, keep_hours: u64, pins: &[pb::Pin]) -> Visit {
         let always = |value| vec![Said { value, left: Time::MAX, ends: Time::MAX }];
-        let (keep, versions) = (always(keep_hours * HOUR), always(ALL_VERSIONS.into()));
+        let keep = always(keep_hours * HOUR);
+        let versions = always(ALL_VERSIONS.into());
         Visit::new(
             Rule { keep, versions, noncurrent: Noncurrent::default(), pins: pins.to_vec(), grace_ns: HOUR },
             Time(hour * HOUR),
@@ -107,7 +108,8 @@ mod tests {
     }
 
     fn resumes(before: &Visit, stamps: [Stamp; 2], mut visit: Visit) -> bool {
-        let (mut settled, pins) = (Settled::default(), visit.rule().pins.clone());
+        let mut settled = Settled::default();
+        let pins = visit.rule().pins.clone();
         settled.remember(DIRECTORY, stamps[0], before);
         let resumes = settled.resume(DIRECTORY, Some(stamps[1]), &pins, &mut visit);
         assert!(!resumes || (visit.pinned, visit.next()) == (before.pinned, before.next()));
@@ -116,7 +118,8 @@ mod tests {
 
     #[test]
     fn entries_are_read_again_only_if_something_has_changed_or_is_due() {
-        let (same, pins) = ([stamp(90); 2], [pin(5)]);
+        let same = [stamp(90); 2];
+        let pins = [pin(5)];
         assert!(resumes(&looked(), same, visit(105, 20, &pins)));
         assert!(
             resumes(&looked(), same, visit(105, 20, &[pin(5), pin(104)])),

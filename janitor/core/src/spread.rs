@@ -63,7 +63,8 @@ pub fn step(span: &pb::Span, disks: &Disks, bad: &BTreeSet<(BlockServiceId, Bloc
     if need.any() || !need.away.is_empty() {
         return None;
     }
-    let (blocks, shape) = (&span.blocks.as_ref()?.blocks, disks.shape(span)?);
+    let blocks = &span.blocks.as_ref()?.blocks;
+    let shape = disks.shape(span)?;
     if !shape.is_under_spread() || disks.hardware().needs_crowding(&shape) {
         return None;
     }
@@ -289,12 +290,15 @@ mod tests {
         ) {
             let names = ["a", "b", "c", "d", "e"];
             let all: Vec<_> = domains.iter().map(|&(n, full)| (names[usize::from(n)], NO_WRITE * u32::from(full))).collect();
-            let (disks, mut span) = (disks(&all), span(&on));
+            let disks = disks(&all);
+            let mut span = span(&on);
             let blocks = span.blocks.as_mut().unwrap();
             blocks.parity = parity.min(blocks.parity);
             blocks.data = on.len() as u32 - blocks.parity;
-            let (parity, shape) = (blocks.parity as usize, shape(&span, &disks));
-            let (is_movable, moves) = (is_movable(&shape, &disks), step(&span, &disks, &BTreeSet::new()).is_some());
+            let parity = blocks.parity as usize;
+            let shape = shape(&span, &disks);
+            let is_movable = is_movable(&shape, &disks);
+            let moves = step(&span, &disks, &BTreeSet::new()).is_some();
             prop_assert!(is_movable == moves || moves && domains.iter().any(|&(_, full)| full));
             // Each bit of `lost` is a domain.
             let kills = |lost: &u32| on.iter().filter(|&&id| (lost >> domains[id as usize - 1].0) & 1 == 1).count() > parity;
@@ -313,7 +317,8 @@ mod tests {
             let names = ["a", "b", "c", "d", "e", "f"];
             let flags = |full: bool| if full { NO_WRITE } else { 0 };
             let all: Vec<_> = domains.iter().map(|&(n, full)| (names[usize::from(n)], flags(full))).collect();
-            let (disks, count) = (disks(&all), all.len());
+            let disks = disks(&all);
+            let count = all.len();
             let mut span = span(&on.iter().map(|n| (n % count) as u64 + 1).collect::<Vec<_>>());
             let mut before = pairs(&span, &disks);
             prop_assert_eq!(shape(&span, &disks).is_under_spread(), before != (0, 0));

@@ -194,8 +194,10 @@ mod tests {
     fn a_span_is_copied_and_later_leaves_the_disks() {
         let hours = |hours: u64| Some(hours * HOUR.as_nanos() as u64);
         let tiers = pb::Tiers { cloud_ns: hours(1), local_ns: hours(10), spill: None };
-        let (large, small, roomy, full) =
-            (DROPPED_BYTES_MIN, DROPPED_BYTES_MIN - 1, BTreeSet::new(), BTreeSet::from([3]));
+        let large = DROPPED_BYTES_MIN;
+        let small = DROPPED_BYTES_MIN - 1;
+        let roomy = BTreeSet::new();
+        let full = BTreeSet::from([3]);
         for (size, has_copy, age, disks, expected) in [
             (large, false, 0, &roomy, None),
             (small, false, 1, &roomy, Some(Step::Copy)),
@@ -238,7 +240,9 @@ mod tests {
 
     #[test]
     fn the_budget_lasts_a_day() {
-        let (mut spent, span, now) = (Spent::default(), span(1000, false), Time(1));
+        let mut spent = Spent::default();
+        let span = span(1000, false);
+        let now = Time(1);
         let taken = [Step::Copy, Step::Copy, Step::Copy, Step::DropFromDisks, Step::DropFromDisks]
             .map(|step| spent.take(step, &span, (1500, 3), Spent::default(), now));
         assert_eq!(taken, [true, true, false, true, false]);
@@ -247,7 +251,9 @@ mod tests {
 
     #[test]
     fn the_budget_is_for_all_janitors_together() {
-        let (mut first, span, now) = (Spent::default(), span(1000, false), Time(1));
+        let mut first = Spent::default();
+        let span = span(1000, false);
+        let now = Time(1);
         assert!(first.take(Step::Copy, &span, (1000, 0), Spent::default(), now));
         let taken = [now, now.saturating_add(HOUR * 24)].map(|now| {
             let others = Spent::of_others([first.report()].iter(), now);

@@ -163,8 +163,8 @@ mod tests {
         silent: u64,
     ) -> Vec<&'static str> {
         let unpropagated = unpropagated.map(|inode| report(inode, parent(inode))).collect();
-        let (mut climb, mut sent) =
-            (Climb::new(pb::ListUntoldReply { untold: unpropagated, ..Default::default() }), Vec::new());
+        let mut climb = Climb::new(pb::ListUntoldReply { untold: unpropagated, ..Default::default() });
+        let mut sent = Vec::new();
         while let wave = climb.next_wave()
             && !wave.is_empty()
         {

@@ -142,9 +142,11 @@ impl Counter<'_> {
         if rule.keeps_all(*now) {
             return Ok(());
         }
-        let (mut visit, mut entries) = (Visit::new(rule, *now), context.upkeep.dead_entries(directory));
+        let mut visit = Visit::new(rule, *now);
+        let mut entries = context.upkeep.dead_entries(directory);
         loop {
-            let (began, effort) = (self.begin_request()?, self.effort());
+            let began = self.begin_request()?;
+            let effort = self.effort();
             entries.skip_deaths_since(visit.due_before());
             match entries.next_page(effort.page_entries(directories)).await {
                 Ok(Some(page)) => {

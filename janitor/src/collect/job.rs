@@ -16,7 +16,8 @@ use crate::jobs;
 
 /// The first job of which this janitor has still to do its part.
 pub(super) fn next(context: &Context) -> Option<pb::Job> {
-    let (share, open) = (context.upkeep_share(), jobs::open(context, Collect));
+    let share = context.upkeep_share();
+    let open = jobs::open(context, Collect);
     let mut parts = context.parts.lock();
     parts.retain(&open);
     open.into_iter().find(|job| share != Share::NONE && !parts.has(job.id, share))
@@ -145,7 +146,8 @@ impl<'a> Part<'a> {
             let round = Round::begin(context, share, Some(job)).await.map_err(why)?.ok_or(WAITS)?;
             let directories: Vec<InodeId> =
                 listed.directories.iter().map(|place| InodeId(place.directory)).collect();
-            let (mut known, mut below) = (Known::new(), Vec::new());
+            let mut known = Known::new();
+            let mut below = Vec::new();
             for together in directories.chunks(PLACES_TOGETHER).take_while(|_| !round.is_stopped()) {
                 for &directory in together {
                     let places = known.of(&round, directory, together).await.map_err(why)?;

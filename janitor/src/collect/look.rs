@@ -64,7 +64,9 @@ impl<'a> Look<'a> {
             knows_versions: true,
             knows_moved_versions: true,
         };
-        let (visit, gone, left) = (Visit::new(rule, round.now), Sum::default(), Left::default());
+        let visit = Visit::new(rule, round.now);
+        let gone = Sum::default();
+        let left = Left::default();
         Look { round, directory, order, visit, seen: 0, absent: 0, planned: None, gone, left }
     }
 
@@ -87,7 +89,8 @@ impl<'a> Look<'a> {
         context.pinned.lock().set(self.directory, pinned, self.visit.next());
         context.board.update(Collect, 0, context.now(), |task| task.state.clear());
         // The shard plans no look at a directory without dead entries, whatever time it was given.
-        let (next, pinned_bytes) = (self.visit.next(), self.visit.pinned.bytes);
+        let next = self.visit.next();
+        let pinned_bytes = self.visit.pinned.bytes;
         if self.planned.is_some_and(|planned| self.left.is_empty || (planned, 0) == (next, pinned_bytes)) {
             return Ok(());
         }
@@ -163,7 +166,8 @@ impl<'a> Look<'a> {
     async fn all(&mut self, looks: &AtomicUsize) -> Result<(), ClientError> {
         let context = self.round.context;
         let mut entries = self.entries().await?;
-        let (mut decided, mut due) = (Instant::now(), Vec::new());
+        let mut decided = Instant::now();
+        let mut due = Vec::new();
         while !self.round.is_stopped() {
             if decided.elapsed() > DECIDED_FOR {
                 decided = Instant::now();
@@ -172,7 +176,8 @@ impl<'a> Look<'a> {
                     return Ok(());
                 }
             }
-            let (effort, began) = (effort(context), Instant::now());
+            let effort = effort(context);
+            let began = Instant::now();
             if entries.has_ended() {
                 due.extend(self.visit.end().into_iter().filter_map(goes));
                 self.remove(due, effort, true).await?;
@@ -201,7 +206,8 @@ impl<'a> Look<'a> {
 
     /// People may set another policy while a large directory is collected.
     async fn has_same_rule(&self) -> Result<bool, ClientError> {
-        let (round, mut places) = (self.round, Places::default());
+        let round = self.round;
+        let mut places = Places::default();
         round.learn(&mut places, self.directory).await?;
         Ok(round.rule(&places, self.directory) == *self.visit.rule())
     }
@@ -217,7 +223,9 @@ impl<'a> Look<'a> {
         due.sort_by_key(|entry| entry.died_at);
         let fates = stream::iter(due).map(|entry| async { (self.check(&entry).await, entry) });
         let fates: Vec<_> = fates.buffered(effort.steps()).collect().await;
-        let (mut local, mut ended, mut result) = (Vec::new(), Vec::new(), Ok(()));
+        let mut local = Vec::new();
+        let mut ended = Vec::new();
+        let mut result = Ok(());
         for (fate, entry) in fates {
             match fate {
                 Ok(Fate::Local) => local.push(entry),
@@ -325,8 +333,10 @@ impl<'a> Look<'a> {
 
     /// Notes what has become of entries, for the next look and for people.
     fn note(&mut self, ended: Vec<(pb::Entry, Fate)>) {
-        let (context, now) = (self.round.context, self.round.context.now());
-        let (mut gone, mut has_blocks) = (Sum::default(), false);
+        let context = self.round.context;
+        let now = self.round.context.now();
+        let mut gone = Sum::default();
+        let mut has_blocks = false;
         for (entry, fate) in ended {
             match fate {
                 Fate::Gone(bytes) => {
@@ -369,7 +379,8 @@ async fn read(
     limit: u32,
     is_removing: &AtomicBool,
 ) -> Result<Vec<pb::Entry>, ClientError> {
-    let (mut read, mut room) = (Vec::new(), limit);
+    let mut read = Vec::new();
+    let mut room = limit;
     while let Some(page) = entries.next_page(room).await? {
         room = room.saturating_sub(u32::try_from(page.len()).unwrap_or(u32::MAX));
         read.extend(page);

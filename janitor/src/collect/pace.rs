@@ -18,7 +18,8 @@ pub(super) fn effort(context: &Context) -> Effort {
     if is_nearly_full(&context.map.get()) {
         return Effort::MOST;
     }
-    let (interval, now) = (context.collect_interval(), context.now());
+    let interval = context.collect_interval();
+    let now = context.now();
     let kept = context.momentum.lock().effort(interval, now);
     kept.max(context.lateness.lock().effort(interval, now))
 }

@@ -90,8 +90,10 @@ impl<'a> Round<'a> {
     /// Reads the snapshots.
     pub async fn read(context: &'a Context, share: Share) -> Result<Round<'a>, ClientError> {
         let keepers = context.upkeep.keepers().await?;
-        let (pinned, now) = (collect::instants(keepers.pins()), keepers.read_at());
-        let (grace_ns, level) = (context.grace_ns(), context.map.get().level);
+        let pinned = collect::instants(keepers.pins());
+        let now = keepers.read_at();
+        let grace_ns = context.grace_ns();
+        let level = context.map.get().level;
         Ok(Round {
             context,
             keepers,
@@ -186,9 +188,11 @@ impl<'a> Round<'a> {
     /// # Errors
     /// A shard has not answered. Looks at other directories would fail, too.
     pub async fn look_at(&self, directories: Vec<InodeId>, gone: &mut Sum) -> Result<bool, ClientError> {
-        let (known, under_way) = (Mutex::new(Known::new()), AtomicUsize::new(0));
-        let (mut descent, mut looks, mut result) =
-            (Descent::new(directories), FuturesUnordered::new(), Ok(true));
+        let known = Mutex::new(Known::new());
+        let under_way = AtomicUsize::new(0);
+        let mut descent = Descent::new(directories);
+        let mut looks = FuturesUnordered::new();
+        let mut result = Ok(true);
         loop {
             while looks.len() < effort(self.context).steps()
                 && result.is_ok()
@@ -234,7 +238,8 @@ impl<'a> Round<'a> {
 
     /// Lets the shards forget former parents that keep nothing any more, and returns the rule for a directory whose places are known.
     async fn decide(&self, places: &mut Places, directory: InodeId) -> Result<Rule, ClientError> {
-        let (pins, upkeep) = (self.keepers.pins(), &self.context.upkeep);
+        let pins = self.keepers.pins();
+        let upkeep = &self.context.upkeep;
         // While a shard on a way does not answer, the former parents stay, and the entries are collected all the same.
         if places.has_former_parents(directory)
             && let Ok(ways) = self.keepers.ways(upkeep).await

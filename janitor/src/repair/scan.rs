@@ -240,7 +240,8 @@ pub(crate) async fn reported(
     unanswered: &mut Unanswered,
 ) -> Reported {
     let mut result = Reported::default();
-    let (mut suspects, mut expect) = (Vec::new(), Vec::new());
+    let mut suspects = Vec::new();
+    let mut expect = Vec::new();
     for (file, reports) in to_look_at(disks, &context.empty(), reports, &mut result.forget) {
         if unanswered.is_silent(file.shard()) {
             continue;

@@ -146,7 +146,8 @@ pub(crate) async fn relieve(
 /// Moves blocks of the span to failure domains that have fewer of them, one after the other, until no move helps
 /// (JA-8). Also returns the span as it is then.
 pub(crate) async fn spread(context: &Context, key: SpanKey, bad: &Bad) -> Result<(Fixed, Span), ClientError> {
-    let (mut all, mut last) = (Fixed::default(), Span::default());
+    let mut all = Fixed::default();
+    let mut last = Span::default();
     for _ in 0..=BLOCKS_PER_SPAN_MAX {
         let disks = context.disks();
         let wanted = |span: &Span| {
@@ -180,7 +181,8 @@ async fn replace(
 ) -> Result<Fixed, ClientError> {
     // Services that could not be written to. The shard knows the others to avoid.
     let mut avoid: BTreeSet<u64> = BTreeSet::new();
-    let (mut cannot_be_read, mut replaced) = (false, Vec::new());
+    let mut cannot_be_read = false;
+    let mut replaced = Vec::new();
     for attempt in 1.. {
         let Some(span) = context.upkeep.span_of(key.file, key.offset).await? else {
             return Ok(Fixed::default());
@@ -416,7 +418,8 @@ async fn write_all(
     need: &Need,
     may_leave: bool,
 ) -> Result<Vec<bytes::Bytes>, Failed> {
-    let (block_bytes, patience) = (need.block_bytes, if need.lost() { Duration::ZERO } else { TIMEOUT });
+    let block_bytes = need.block_bytes;
+    let patience = if need.lost() { Duration::ZERO } else { TIMEOUT };
     let mut proofs = Vec::with_capacity(placement.blocks.len());
     for placed in &placement.blocks {
         let _memory = context.repair.memory(block_bytes).await;

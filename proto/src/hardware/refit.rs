@@ -75,7 +75,8 @@ impl Hardware {
         let per_domain = self.protection(shape.pool(), shape.parity).per_domain();
         let dues = self.dues(shape.pool(), blocks, per_domain).domains;
         // In an even span, some domains have one block more than the others.
-        let (even, with_more) = (blocks / domains, blocks % domains);
+        let even = blocks / domains;
+        let with_more = blocks % domains;
         let above = |count: usize| dues.iter().filter(|&&(_, due)| due > count).count();
         above(even) > with_more || above(even + 1) > 0
     }

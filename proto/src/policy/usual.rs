@@ -61,7 +61,8 @@ pub fn root_spills(map: &pb::ClusterMapReply) -> bool {
 
 /// The mark of `far` holds only for what `near` does not set, even if that is the same.
 pub(super) fn inherited_mark(near: &Policies, far: &Policies) -> Option<Box<pb::Defaults>> {
-    let (of_near, of_far) = (mark(near), mark(far));
+    let of_near = mark(near);
+    let of_far = mark(far);
     let parity_min = of_near.or(of_far)?.parity_min;
     let source = |is_set: bool| if is_set { of_near } else { of_far };
     Some(Box::new(pb::Defaults {

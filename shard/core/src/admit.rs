@@ -47,7 +47,8 @@ pub fn admit(
     let shard = ShardId::try_from(request.shard)
         .map_err(|shard| ShardError::Malformed.with(format_args!("shard {shard}")))?;
     let op = request.op.ok_or_else(|| ShardError::Malformed.with("a request without operation"))?;
-    let (needs, authorized) = (op.needs(), is_secret(&header.secret) || caller.is_daemon());
+    let needs = op.needs();
+    let authorized = is_secret(&header.secret) || caller.is_daemon();
     let may_by_grant = caller.has_grant(needs.role) && op.is_open_to_grants();
     if !caller.may(needs, authorized) && !may_by_grant {
         return Err(caller.refusal(ShardError::Unauthorized.bare(), op.purpose(), needs));
@@ -91,7 +92,8 @@ mod tests {
             let groups = groups.iter().map(|&group| pb::LogCursor { group, ..Default::default() }).collect();
             Op::ReadLog(pb::ReadLog { groups, cut, ..Default::default() })
         };
-        let (daemon, admin) = (Caller::known("ann", Role::Daemon), Caller::known("ann", Role::Admin));
+        let daemon = Caller::known("ann", Role::Daemon);
+        let admin = Caller::known("ann", Role::Admin);
         assert_eq!(ask(read(&[1, 2], BELIEVED.0), &daemon, b""), Ok(true));
         for (op, caller, error) in [
             (read(&[1], 0), &admin, ShardError::Unauthorized),

@@ -33,10 +33,11 @@ impl Context<'_, '_> {
         gone: impl IntoIterator<Item = &'a pb::Block>,
         come: impl IntoIterator<Item = &'a pb::Block>,
     ) -> Result<(), TableError> {
-        let (gone, come) = (count(gone), count(come));
+        let gone = count(gone);
+        let come = count(come);
         for service in gone.keys().chain(come.keys().filter(|service| !gone.contains_key(service))) {
-            let (minus, plus) =
-                (gone.get(service).copied().unwrap_or(0), come.get(service).copied().unwrap_or(0));
+            let minus = gone.get(service).copied().unwrap_or(0);
+            let plus = come.get(service).copied().unwrap_or(0);
             if minus == plus {
                 continue;
             }

@@ -119,7 +119,8 @@ impl<'a> Checker<'a> {
     }
 
     fn find(&mut self, number: u32, message: impl std::fmt::Display) {
-        let (invariant, message) = (format!("SH-{number}"), message.to_string());
+        let invariant = format!("SH-{number}");
+        let message = message.to_string();
         self.reply.findings.push(pb::Finding { invariant, message });
     }
 
@@ -347,7 +348,8 @@ impl<'a> Checker<'a> {
                 self.find(23, format_args!("{what} is a placeholder, but thinned or without a file here"));
             }
         }
-        let (transaction, name) = (row.transaction, Bytes::copy_from_slice(name));
+        let transaction = row.transaction;
+        let name = Bytes::copy_from_slice(name);
         let lock = pb::HeldLock { transaction, directory: directory.0, name, died_at: 0 };
         self.lock(lock, &[Step::LockEdge], &what)
     }
@@ -458,7 +460,9 @@ impl<'a> Checker<'a> {
 
     /// SH-7 (when there are sums) and SH-8 from the file's side.
     fn contents(&mut self, file: InodeId, sums: Option<&FileSums>) -> Result<(), TableError> {
-        let (mut end, mut crc, mut gap) = (0u64, 0, None);
+        let mut end = 0u64;
+        let mut crc = 0;
+        let mut gap = None;
         let mut counts = self.deferred_counts(file)?;
         self.view.scan_spans(file, |_, value| {
             // A span that does not decode is found when its turn comes; here it leaves a gap.
@@ -509,7 +513,8 @@ impl<'a> Checker<'a> {
         let Some(span) = self.decode::<pb::Span>(&what, value) else { return Ok(()) };
         let end = span.offset.checked_add(u64::from(span.size));
         if span.size == 0 || end.and_then(|end| end.checked_sub(1)) != Some(last) {
-            let (offset, size) = (span.offset, span.size);
+            let offset = span.offset;
+            let size = span.size;
             self.find(7, format_args!("{what} is {size} bytes at {offset}"));
         }
         let mut expected = Expected::All;

@@ -94,7 +94,8 @@ impl Context<'_, '_> {
             let end = End { owned: true, went_to: None, next: InodeId(new.target) };
             self.add_dead_edge(Death { directory, name, died_at: self.time }, old, end)?;
         }
-        let (inode, created_at) = (new.target, self.time.0);
+        let inode = new.target;
+        let created_at = self.time.0;
         self.give(directory, name, pb::EdgeRow { created_at, ..new })?;
         let replaced = old.map_or(0, |old| old.target);
         Ok(pb::write_result::Result::Link(pb::LinkReply { inode, replaced, created_at }))
@@ -338,7 +339,8 @@ pub(crate) fn resolve(
         return Err(TableError("a key of the dead map is invalid".to_owned()));
     };
     let edge: pb::DeadEdgeRow = schema::decode(value)?;
-    let (target, created_at) = (InodeId(edge.target), edge.created_at);
+    let target = InodeId(edge.target);
+    let created_at = edge.created_at;
     let seen =
         Seen { target, created_at, died_at, locked_by: 0, is_hidden: false, version: None, key_state: None };
     Ok(if created_at <= at.0 { Lookup::Edge(seen) } else { missing(edge.thinned) })

@@ -47,7 +47,8 @@ mod tests {
             )
             .is_ok()
         };
-        let (adds, removes) = (Op::LocalMkdir(pb::LocalMkdir::default()), Op::Unlink(pb::Unlink::default()));
+        let adds = Op::LocalMkdir(pb::LocalMkdir::default());
+        let removes = Op::Unlink(pb::Unlink::default());
         assert!(!passes(&[&adds], false, true));
         assert!(!passes(&[&removes, &adds], false, true));
         assert!(passes(&[&removes], false, true));

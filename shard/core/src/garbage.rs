@@ -173,7 +173,9 @@ impl Context<'_, '_> {
                 row.pending = None;
             }
         }
-        let (mut gone, mut changed, mut left) = (Vec::new(), Vec::new(), false);
+        let mut gone = Vec::new();
+        let mut changed = Vec::new();
+        let mut left = false;
         self.tx.scan_spans(file, |key, value| {
             // All are found: what follows is left as it is.
             if *spans == 0 || found.len() + gone.len() >= erased.len() {

@@ -65,7 +65,8 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
     let limit = page_limit(op.limit);
     let until = Time(op.until);
     let from = after(&schema::visit_key(Time(op.after_visit), InodeId(op.after_directory)));
-    let (to, mut due) = (after(&schema::visit_key(until, InodeId(u64::MAX))), Vec::new());
+    let to = after(&schema::visit_key(until, InodeId(u64::MAX)));
+    let mut due = Vec::new();
     if from >= to {
         return Ok(pb::ListDueReply::default());
     }

@@ -385,13 +385,15 @@ fn take_level_2(op: &mut Op) -> Addition {
         Op::PutSmall(op) => {
             op.device = 0;
             let special = (take(&mut op.special_file) != 0).then_some("pipes, sockets and devices");
-            let (expected, xattrs) = (condition(take(&mut op.expected) != 0), take_xattrs(&mut op.more));
+            let expected = condition(take(&mut op.expected) != 0);
+            let xattrs = take_xattrs(&mut op.more);
             special.or(expected).or(xattrs)
         }
         Op::LinkEden(op) => condition(take(&mut op.expected) != 0),
         Op::Exchange(op) => condition((take(&mut op.target), take(&mut op.other_target)) != (0, 0)),
         Op::SetAttributes(op) => {
-            let (with, without) = (take(&mut op.with_xattrs), take(&mut op.without_xattrs));
+            let with = take(&mut op.with_xattrs);
+            let without = take(&mut op.without_xattrs);
             condition(!with.is_empty() || !without.is_empty())
         }
         Op::PurgeDeadEdge(op) => {

@@ -108,7 +108,8 @@ fn check_names(only: &pb::NamesWanted) -> Result<(), pb::Error> {
 /// Whether a transaction has taken the step that locks a name, but none that ends the lock. With many transactions, that is assumed.
 pub(crate) fn may_have_locked_names(view: &dyn Table) -> Result<bool, TableError> {
     let rows = view.page(&[schema::TRANSACTION], &[schema::TRANSACTION + 1], ROWS_AT_ONCE)?;
-    let (mut locked, mut ended) = (BTreeSet::new(), BTreeSet::new());
+    let mut locked = BTreeSet::new();
+    let mut ended = BTreeSet::new();
     for (key, _) in &rows {
         let Some(Key::Transaction(transaction, step)) = Key::parse(key) else { continue };
         match step {
@@ -206,7 +207,9 @@ impl<'a> Page<'a> {
                 (None, Some(_)) => Ordering::Greater,
                 (Some((living, _)), Some((dead, _))) => living_name(living)?.cmp(dead_parts(dead)?.0),
             };
-            let (mut name, mut entry, mut thinned) = (Bytes::new(), None, false);
+            let mut name = Bytes::new();
+            let mut entry = None;
+            let mut thinned = false;
             if order.is_le()
                 && let Some((key, value)) = living.next()?
             {
@@ -267,7 +270,8 @@ impl<'a> Page<'a> {
     }
 
     fn dead(&mut self, directory: InodeId) -> Result<(), TableError> {
-        let (since, until) = (Time(self.op.since), Time(self.op.until));
+        let since = Time(self.op.since);
+        let until = Time(self.op.until);
         let mut rows = self.dead_rows(directory, ROWS_AT_ONCE.min(self.limit + 1));
         while let Some((key, value)) = rows.next()? {
             let (name, died_at) = dead_parts(&key)?;
@@ -446,7 +450,10 @@ impl<'a> Rows<'a> {
     /// `page`: how many are read first.
     fn new(view: &'a dyn Table, from: Vec<u8>, to: Vec<u8>, page: usize) -> Self {
         let rows = Vec::new().into_iter().peekable();
-        let (page_max, read, skipped, singles) = (page.max(ROWS_AT_ONCE), 0, 0, 0);
+        let page_max = page.max(ROWS_AT_ONCE);
+        let read = 0;
+        let skipped = 0;
+        let singles = 0;
         Rows { view, from, to, page, page_max, rows, read, skipped, singles, ended: false, looked_at: 0 }
     }
 

@@ -23,7 +23,9 @@ pub(crate) fn list_ahead(
     // The next one is the last.
     let mut left: Vec<u64> = ahead.next.iter().take(DIRECTORIES_MAX).rev().copied().collect();
     left.extend(subdirectories(shard, page).rev());
-    let (mut listed, mut entries, mut bytes) = (Vec::new(), 0, size(page));
+    let mut listed = Vec::new();
+    let mut entries = 0;
+    let mut bytes = size(page);
     for _ in 0..DIRECTORIES_MAX {
         let Some(directory) = left.pop().filter(|_| entries < ENTRIES_MAX) else { break };
         let op = pb::List { directory, limit: EACH_MAX, want_attributes: true, token, ..Default::default() };

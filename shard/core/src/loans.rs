@@ -117,7 +117,8 @@ pub(crate) fn states(
     view: &dyn Table,
     op: &pb::GetLoanStates,
 ) -> Result<pb::GetLoanStatesReply, Stop> {
-    let (next_file, mut reply) = (read_meta(view)?.next_file, pb::GetLoanStatesReply::default());
+    let next_file = read_meta(view)?.next_file;
+    let mut reply = pb::GetLoanStatesReply::default();
     for loan in bounded(&op.loans)? {
         let borrower = local(shard, loan.borrower)?;
         let eden: Option<pb::EdenRow> = schema::get(view, &schema::eden_key(borrower))?;
@@ -134,7 +135,8 @@ pub(crate) fn states(
 }
 
 pub(crate) fn list(shard: ShardId, view: &dyn Table, op: &pb::ListLoans) -> Result<pb::ListLoansReply, Stop> {
-    let (lender, limit) = (local(shard, op.lender)?, page_limit(op.limit));
+    let lender = local(shard, op.lender)?;
+    let limit = page_limit(op.limit);
     let nameless = file_row(view, lender)?.nameless;
     let from = after(&schema::loan_key(lender, InodeId(op.after_borrower)));
     let rows = view.page(&from, &prefix_end(&schema::id_key(schema::LOAN, lender.0)), limit + 1)?;

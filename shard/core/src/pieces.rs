@@ -54,7 +54,8 @@ impl Context<'_, '_> {
         if sums.pieces as usize + new.pieces.len() > PIECES_MAX {
             return Err(ShardError::TooLarge.with(format_args!("more than {PIECES_MAX} pieces")).into());
         }
-        let (offset, sizes) = (sums.size, self.accept_lenders(file, row, new)?);
+        let offset = sums.size;
+        let sizes = self.accept_lenders(file, row, new)?;
         for piece in &new.pieces {
             let source_size = sizes.get(&InodeId(piece.lender)).copied().unwrap_or(own_size);
             if let Err(why) = validate(piece, source_size) {
@@ -247,7 +248,8 @@ fn page(
 }
 
 pub(crate) fn list_marked(view: &dyn Table, op: &pb::ListMarked) -> Result<pb::ListMarkedReply, Stop> {
-    let (limit, from) = (page_limit(op.limit), after(&schema::mark_key(InodeId(op.after_file))));
+    let limit = page_limit(op.limit);
+    let from = after(&schema::mark_key(InodeId(op.after_file)));
     let rows = view.page(&from, &prefix_end(&[schema::MARK]), limit + 1)?;
     let mut reply = pb::ListMarkedReply { files: Vec::new(), more: rows.len() > limit };
     for (key, value) in rows.into_iter().take(limit) {

@@ -176,7 +176,8 @@ pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> 
     } else if free < needed {
         format!("{layout} needs {needed} {other}{class} {disks} {take} blocks, {}", there_are(free))
     } else if roomy < needed {
-        let (size, are) = (wanted.block_size, there_are(roomy));
+        let size = wanted.block_size;
+        let are = there_are(roomy);
         full(&format!("{layout} needs {needed} {other}{class} {disks} with {size} bytes free, {are}"))
     } else {
         format!(
@@ -326,7 +327,8 @@ mod tests {
         ) {
             let infos = domains.iter().zip(1..).map(|(d, id)| info(id, &format!("d{d}"), 1 << 30)).collect();
             let cluster = cluster(infos);
-            let (avoid, holding) = ([avoid], [holding]);
+            let avoid = [avoid];
+            let holding = [holding];
             let chosen = choose(&cluster, &wanted(blocks, &holding, &avoid), &mut entropy(seed));
             let free = (1..=domains.len() as u64).filter(|id| *id != avoid[0] && *id != holding[0]).count();
             prop_assert_eq!(chosen.is_some(), free >= blocks);
@@ -397,7 +399,8 @@ mod tests {
             capacity_bytes: 1 << 40,
             ..info(id, domain, available_bytes)
         };
-        let (full, roomy) = ((1 << 40) / DISK_RESERVE_SHARE, 1 << 39);
+        let full = (1 << 40) / DISK_RESERVE_SHARE;
+        let roomy = 1 << 39;
         let infos = vec![
             with_reserve(1, "a", full),
             with_reserve(2, "a", roomy),

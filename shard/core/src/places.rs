@@ -41,7 +41,8 @@ impl Context<'_, '_> {
 
 /// Those that say something themselves, or that have dead entries. The janitor asks for the former each day, so they have an index.
 pub(crate) fn list_policies(view: &dyn Table, op: &pb::ListPolicies) -> Result<pb::ListPoliciesReply, Stop> {
-    let (mut reply, mut looked_at) = (pb::ListPoliciesReply::default(), 0);
+    let mut reply = pb::ListPoliciesReply::default();
+    let mut looked_at = 0;
     let is_indexed = !op.with_dead && read_meta(view)?.counted_until == Some(ALL);
     let table = if is_indexed { schema::POLICY } else { schema::DIRECTORY };
     let from = after(&schema::id_key(table, op.after_directory));

@@ -299,7 +299,8 @@ impl Preparation<'_> {
         let storage_class = row.pending.as_ref().map_or(0, |span| span.storage_class);
         let blocks = pending_blocks(&mut row)?;
         let indexes = check_indexes(&op.indexes, blocks.blocks.len())?;
-        let (mut holding, mut avoid) = (Vec::new(), std::mem::take(&mut op.avoid));
+        let mut holding = Vec::new();
+        let mut avoid = std::mem::take(&mut op.avoid);
         for (index, block) in blocks.blocks.iter().enumerate() {
             let list = if indexes.contains(&index) { &mut avoid } else { &mut holding };
             list.push(block.block_service);
@@ -321,10 +322,12 @@ impl Preparation<'_> {
         chosen: &mut pb::ChosenOp,
     ) -> Result<(), Stop> {
         let meant = meant(self.shard, self.view, op)?;
-        let (avoid, only) = (std::mem::take(&mut op.avoid), std::mem::take(&mut op.only));
+        let avoid = std::mem::take(&mut op.avoid);
+        let only = std::mem::take(&mut op.only);
         chosen.cookie = (self.entropy)().max(1);
         let elsewhere = [&avoid[..], &meant.replaced()].concat();
-        let (class, blocks) = (meant.span.storage_class, &meant.blocks);
+        let class = meant.span.storage_class;
+        let blocks = &meant.blocks;
         let apart = Wanted {
             holding: &meant.kept(),
             avoid: &elsewhere,
@@ -335,7 +338,8 @@ impl Preparation<'_> {
         };
         // A damaged block may come back to the disk it is on, if that is all there is.
         let anywhere = Wanted { avoid: &avoid, ..apart };
-        let (cluster, layout) = (self.cluster, layout_name(blocks.data, blocks.parity));
+        let cluster = self.cluster;
+        let layout = layout_name(blocks.data, blocks.parity);
         let placed = self.services(&apart.beside(cluster, class, blocks), &layout, chosen);
         let placed =
             placed.or_else(|_| self.services(&anywhere.beside(cluster, class, blocks), &layout, chosen));
@@ -373,7 +377,8 @@ impl Preparation<'_> {
         }
         op.blocks.retain_mut(|erased| {
             let proof = std::mem::take(&mut erased.proof);
-            let (service, block) = (BlockServiceId(erased.block_service), BlockId(erased.block));
+            let service = BlockServiceId(erased.block_service);
+            let block = BlockId(erased.block);
             if proof.is_empty() {
                 return self.cluster.is_gone(service);
             }
@@ -417,7 +422,8 @@ impl Preparation<'_> {
         }
         let size = span::block_size(blocks.stripes, blocks.cell_size) as u32;
         for (index, (block, proof)) in blocks.blocks.iter().zip(proofs).enumerate() {
-            let (service, id) = (BlockServiceId(block.block_service), BlockId(block.block));
+            let service = BlockServiceId(block.block_service);
+            let id = BlockId(block.block);
             let key = self.cluster.key(service).ok_or_else(|| {
                 ShardError::Busy.with(format_args!("the key of block service {service} is not known yet"))
             })?;

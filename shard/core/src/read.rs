@@ -262,7 +262,8 @@ pub(crate) fn in_writing(view: &dyn Table, file: InodeId) -> Result<pb::EdenRow,
 }
 
 fn open_many(shard: ShardId, view: &dyn Table, op: &pb::OpenMany) -> Result<pb::OpenManyReply, Stop> {
-    let (mut reply, mut total) = (pb::OpenManyReply::default(), 0);
+    let mut reply = pb::OpenManyReply::default();
+    let mut total = 0;
     for &inode in op.inodes.iter().take(PAGE_ENTRIES_MAX as usize) {
         let opened = match local(shard, inode).and_then(links::check_no_link) {
             Ok(inode) => open(view, inode)?,
@@ -317,7 +318,9 @@ pub(crate) fn spans(
     limit: usize,
     bytes: usize,
 ) -> Result<(Vec<pb::Span>, bool), TableError> {
-    let (mut spans, mut more, mut total) = (Vec::new(), false, 0);
+    let mut spans = Vec::new();
+    let mut more = false;
+    let mut total = 0;
     let end = prefix_end(&schema::id_key(schema::SPAN, file.0));
     scan(view, &schema::span_key(file, offset), &end, |_, value| {
         total += value.len();
@@ -340,7 +343,9 @@ pub(crate) fn page_limit(limit: u32) -> usize {
 
 fn list_eden(view: &dyn Table, op: &pb::ListEden) -> Result<pb::ListEdenReply, Stop> {
     let limit = page_limit(op.limit);
-    let (mut files, mut more, mut total) = (Vec::new(), false, 0);
+    let mut files = Vec::new();
+    let mut more = false;
+    let mut total = 0;
     let from = after(&schema::eden_key(InodeId(op.after_file)));
     scan(view, &from, &prefix_end(&[schema::EDEN]), |key, value| {
         more = files.len() == limit || total > PAGE_BYTES;

@@ -98,7 +98,8 @@ impl<'a, T: Table + ?Sized + 'a> Sight<'a, '_, T> {
     }
 
     fn check(&self, op: &Op) -> Result<(), Stop> {
-        let (rights, view) = (self.rights, self.view);
+        let rights = self.rights;
+        let view = self.view;
         match op {
             Op::List(pb::List { directory, .. })
             | Op::ListKeys(pb::ListKeys { directory, .. })

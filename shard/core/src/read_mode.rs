@@ -128,7 +128,8 @@ pub fn look<'a, T: Table + ?Sized + 'a>(
     cluster: &Cluster,
     now: Time,
 ) -> Option<Result<Reply, TableError>> {
-    let (view, views) = (views(shard)?, &views);
+    let view = views(shard)?;
+    let views = &views;
     if let Some(reach) = reach.filter(|_| departed::may_meet(op)) {
         let read = || departed::read(views, (shard, view), op, reach, cluster);
         return read_access::within(Some(reach), views, shard, op, read);
@@ -212,7 +213,8 @@ mod tests {
 
     /// A replica that has applied everything up to `clock`.
     fn replica(shard: ShardId, clock: u64) -> MemoryTable {
-        let (mut table, machine) = (MemoryTable::default(), ShardMachine { shard });
+        let mut table = MemoryTable::default();
+        let machine = ShardMachine { shard };
         let mut tx = Tx::new(&table, StateHash::default());
         machine.genesis(&mut tx).unwrap();
         let entry = pb::LogEntry { time: clock, ..Default::default() };
@@ -241,7 +243,8 @@ mod tests {
         let next = |clock, leads: bool, at| {
             let table = replica(root.shard(), clock);
             let op = Op::Stat(pb::Stat { inode: root.0, at });
-            let (local, led) = (|_: ShardId| Some(&table), |_: ShardId| leads.then_some(&table));
+            let local = |_: ShardId| Some(&table);
+            let led = |_: ShardId| leads.then_some(&table);
             look_back(local, led, root.shard(), (&op, None), &Cluster::default(), NOW).unwrap()
         };
         for leads in [false, true] {
@@ -259,11 +262,13 @@ mod tests {
 
     #[test]
     fn a_walk_has_all_its_shards_settled_or_ends_at_the_first_open_one() {
-        let (root, here) = (InodeId::ROOT, InodeId::ROOT.shard());
+        let root = InodeId::ROOT;
+        let here = InodeId::ROOT.shard();
         let there = ShardId(here.0 ^ 1);
         let directory = InodeId::new(InodeType::Directory, there, 1);
         let next = |clock, as_second| {
-            let (mut first, mut second) = (replica(here, clock), replica(there, EARLIER));
+            let mut first = replica(here, clock);
+            let mut second = replica(there, EARLIER);
             let edge = pb::EdgeRow { target: directory.0, created_at: 1, ..Default::default() };
             put(&mut first, schema::living_key(root, b"d"), &edge);
             let row = pb::DirectoryRow { owner: root.0, ..Default::default() };

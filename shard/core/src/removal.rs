@@ -134,7 +134,8 @@ impl Context<'_, '_> {
         removal: &pb::Removal,
         ends_past: bool,
     ) -> Result<(), TableError> {
-        let (key, died_at) = (schema::directory_key(death.directory), death.died_at.0);
+        let key = schema::directory_key(death.directory);
+        let died_at = death.died_at.0;
         let Some(row) = schema::get::<pb::DirectoryRow, _>(&*self.tx, &key)? else { return Ok(()) };
         let before = match row.removed_until {
             0 => pb::KeptRow::default(),

@@ -85,7 +85,8 @@ pub(crate) fn area_of(view: &dyn Table, reach: &pb::Reach, subject: u64) -> Resu
 impl Context<'_, '_> {
     /// Refuses what the caller may not do, and takes out what it may not claim.
     pub fn check_reach(&self, reach: &pb::Reach, op: &mut Op) -> Result<(), Stop> {
-        let (rights, view) = (Rights { reach, role: op.needs().role }, &*self.tx);
+        let rights = Rights { reach, role: op.needs().role };
+        let view = &*self.tx;
         match op {
             Op::Rename(pb::Rename { directory, .. })
             | Op::Exchange(pb::Exchange { directory, .. })

@@ -501,7 +501,8 @@ mod tests {
             on_drives: Vec::new(),
         };
         let fitted = Subject::Shape(pb::Shape { fit: 2, on_drives: vec![3], ..shape.clone() });
-        let (shape, domain) = (Subject::Shape(shape), Subject::Domain(7));
+        let shape = Subject::Shape(shape);
+        let domain = Subject::Domain(7);
         let cases = [
             (count_key(&shape), "4e0003040204020000", Key::Count(shape)),
             (count_key(&fitted), "4e020200030003040204020000", Key::Count(fitted)),

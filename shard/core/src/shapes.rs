@@ -60,7 +60,8 @@ impl Context<'_, '_> {
         if !is_counted(self.meta(), file) {
             return Ok(());
         }
-        let (domains, mut tally) = (self.domains()?, Tally::default());
+        let domains = self.domains()?;
+        let mut tally = Tally::default();
         self.tx.scan_spans(file, |_, value| {
             tally.add(&schema::decode(value.clone())?, &domains, sign);
             Ok(true)
@@ -78,7 +79,8 @@ impl Context<'_, '_> {
         if !is_counted(self.meta(), file) || new.blocks.is_none() {
             return Ok(());
         }
-        let (domains, mut tally) = (self.domains()?, Tally::default());
+        let domains = self.domains()?;
+        let mut tally = Tally::default();
         if let Some(old) = old {
             tally.add(old, &domains, -1);
         }
@@ -101,7 +103,8 @@ impl Context<'_, '_> {
     /// Changes a row, which exists while it counts a span. Returns 1 if it is new, and -1 if it is gone.
     fn add_to(&mut self, key: Vec<u8>, spans: i64, files: i64) -> Result<i64, TableError> {
         let old: pb::SpanCountRow = schema::get(&*self.tx, &key)?.unwrap_or_default();
-        let (spans, files) = (old.spans.saturating_add_signed(spans), old.files.saturating_add_signed(files));
+        let spans = old.spans.saturating_add_signed(spans);
+        let files = old.files.saturating_add_signed(files);
         match spans {
             0 => self.tx.delete(key)?,
             _ => self.put(key, &pb::SpanCountRow { spans, files })?,
@@ -179,7 +182,8 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
 /// The state cannot be read.
 pub fn report<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::SpanCounts>, TableError> {
     let view: &dyn Table = &ByRef(view);
-    let (meta, mut counts) = (read_meta(view)?, pb::SpanCounts::default());
+    let meta = read_meta(view)?;
+    let mut counts = pb::SpanCounts::default();
     // The shard has never placed a block.
     if meta.next_block == 1 {
         return Ok(Some(counts));
@@ -218,7 +222,8 @@ pub fn root_policies(view: &dyn Table) -> Result<Option<Box<pb::Policies>>, Tabl
 
 /// While the shard counts again, files may be missing, or have other shapes by now.
 pub(crate) fn list(view: &dyn Table, op: &pb::ListUnderSpread) -> Result<pb::ListUnderSpreadReply, Stop> {
-    let (limit, mut reply) = (page_limit(op.limit), pb::ListUnderSpreadReply::default());
+    let limit = page_limit(op.limit);
+    let mut reply = pb::ListUnderSpreadReply::default();
     let subject = Subject::Shape(op.shape.clone().unwrap_or_default());
     let from = after(&schema::listed_key(&subject, InodeId(op.after_file)));
     for (key, _) in view.page(&from, &schema::listed_key(&subject, InodeId(ALL)), limit + 1)? {

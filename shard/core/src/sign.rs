@@ -61,7 +61,8 @@ fn sign_reserved(blocks: &mut [pb::PlacedBlock], cluster: &Cluster) {
 /// the cluster any more, or not known here yet.
 pub fn sign_garbage(reply: &mut pb::ListGarbageReply, cluster: &Cluster) {
     for garbage in &mut reply.blocks {
-        let (service, block) = (BlockServiceId(garbage.block_service), BlockId(garbage.block));
+        let service = BlockServiceId(garbage.block_service);
+        let block = BlockId(garbage.block);
         if let Some(key) = cluster.key(service) {
             let certificate = mac::erase_certificate(key, service, block);
             garbage.certificate = Bytes::copy_from_slice(&certificate);

@@ -161,7 +161,8 @@ mod tests {
 
     #[test]
     fn combined_crcs() {
-        let (a, b) = (&b"hello, "[..], &b"world"[..]);
+        let a = &b"hello, "[..];
+        let b = &b"world"[..];
         let whole = crc32fast::hash(b"hello, world");
         assert_eq!(combine(crc32fast::hash(a), crc32fast::hash(b), b.len() as u64), whole);
         assert_eq!(combine(0, crc32fast::hash(a), a.len() as u64), crc32fast::hash(a));

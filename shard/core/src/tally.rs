@@ -32,12 +32,14 @@ pub(crate) struct Owner<'a> {
 
 impl<'a> Owner<'a> {
     pub fn living(directory: InodeId, name: &'a [u8], row: &pb::EdgeRow) -> Owner<'a> {
-        let (target, since) = (InodeId(row.target), row.created_at);
+        let target = InodeId(row.target);
+        let since = row.created_at;
         Owner { directory, name, target, since, is_dead: false, size: row.size }
     }
 
     pub fn dead(directory: InodeId, name: &'a [u8], row: &pb::DeadEdgeRow) -> Owner<'a> {
-        let (target, since) = (InodeId(row.target), row.created_at);
+        let target = InodeId(row.target);
+        let since = row.created_at;
         Owner { directory, name, target, since, is_dead: true, size: row.size }
     }
 
@@ -119,7 +121,8 @@ impl Context<'_, '_> {
     /// A name of the directory has changed, or its attributes, or those of one of its files.
     pub fn note_change(&mut self, directory: InodeId, is_deletion: bool) -> Result<(), TableError> {
         if self.has_totals() {
-            let (changed_at, deleted_at) = (self.time.0, if is_deletion { self.time.0 } else { 0 });
+            let changed_at = self.time.0;
+            let deleted_at = if is_deletion { self.time.0 } else { 0 };
             let own = self.changing(directory)?.own.get_or_insert_default();
             own.add(&Totals { changed_at, deleted_at, ..Totals::default() });
         }
@@ -185,8 +188,9 @@ impl Context<'_, '_> {
     fn take_in_file(&mut self, owner: Owner<'_>) -> Result<u64, TableError> {
         let key = schema::file_key(owner.target);
         let Some(row) = schema::get::<pb::FileRow, _>(&*self.tx, &key)? else { return Ok(0) };
-        let (size, counted_in, counted_since) =
-            (row.size, owner.directory.0, owner.since.max(row.counted_since));
+        let size = row.size;
+        let counted_in = owner.directory.0;
+        let counted_since = owner.since.max(row.counted_since);
         self.put(key, &pb::FileRow { counted_in, counted_since, ..row })?;
         Ok(size)
     }
@@ -196,7 +200,8 @@ impl Context<'_, '_> {
         if self.child(directory, target)?.is_some_and(|row| row.since > since) {
             return Ok(());
         }
-        let (name, totals) = (Bytes::copy_from_slice(owner.name), Some(Totals::of(target, 0)));
+        let name = Bytes::copy_from_slice(owner.name);
+        let totals = Some(Totals::of(target, 0));
         let mut row = ChildRow { name, since, dead, totals, version: 0 };
         // A directory of this shard needs no janitor for this.
         if target.is_directory() && target.shard() == self.shard {

@@ -59,14 +59,17 @@ impl Handler {
         present: Present,
         share: Option<pb::Share>,
     ) -> Result<Option<Granting>, pb::Error> {
-        let (shard, read, readers) = (read.shard, Arc::clone(read), Arc::clone(&self.readers));
+        let shard = read.shard;
+        let read = Arc::clone(read);
+        let readers = Arc::clone(&self.readers);
         let look = move |views: &Views<'_>, now: Time| -> Result<Option<Granting>, TableError> {
             let shared = readers.grant(views, shard, share.as_ref(), read.reach.as_deref())?;
             let Some(mut answer) = read.look_at_present(views, now).transpose()? else { return Ok(None) };
             readers.add_homes(views, &mut answer)?;
             Ok(Some((answer, shared)))
         };
-        let (shell, group) = (&self.shell, GroupId::from(shard));
+        let shell = &self.shell;
+        let group = GroupId::from(shard);
         let answer = match present {
             Present::Old => shell.agreed(group, shell.consensus.local(look)).await?,
             Present::Brief => shell.agreed(group, shell.consensus.read_briefly(vec![group], look)).await?,
@@ -82,8 +85,11 @@ impl Handler {
         present: Present,
         share: Option<pb::Share>,
     ) -> Result<Option<Granting>, pb::Error> {
-        let (shell, shard, group) = (&self.shell, read.shard, GroupId::from(read.shard));
-        let (reach, readers) = (read.reach.clone(), Arc::clone(&self.readers));
+        let shell = &self.shell;
+        let shard = read.shard;
+        let group = GroupId::from(read.shard);
+        let reach = read.reach.clone();
+        let readers = Arc::clone(&self.readers);
         // Holds are granted, and homes decided, at the instant of the state that is read.
         let keep = move |views: &Views<'_>, now: Time| {
             let shared = readers.grant(views, shard, share.as_ref(), reach.as_deref());
@@ -124,7 +130,8 @@ impl Handler {
 
     /// A read of the past. Each look says what must happen before the next one.
     pub(super) async fn look_back(&self, shard: ShardId, op: Op, reach: Reach) -> Result<Answer, pb::Error> {
-        let (at, group) = (eggs_shard_core::instant(&op), GroupId::from(shard));
+        let at = eggs_shard_core::instant(&op);
+        let group = GroupId::from(shard);
         let read = Arc::new(Read { shard, op, reach, cluster: Arc::clone(&self.cluster.borrow()) });
         for _ in 0..LOOKS_MAX {
             match self.look_back_once(&read).await?.map_err(|error| internal(shard, &error))? {
@@ -151,7 +158,8 @@ impl Handler {
     }
 
     async fn look_back_once(&self, read: &Arc<Read>) -> Result<Result<Next, TableError>, pb::Error> {
-        let (shell, group) = (&self.shell, GroupId::from(read.shard));
+        let shell = &self.shell;
+        let group = GroupId::from(read.shard);
         let keep = move |views: &Views<'_>, now: Time| Some((views.keep(group)?, now));
         if matches!(read.op, Op::List(_))
             && let Some((kept, now)) = shell.agreed(group, shell.consensus.local(keep)).await?
@@ -178,7 +186,9 @@ impl Handler {
 impl Read {
     /// `None`: the shard is not led here.
     fn look_at_present(&self, views: &Views<'_>, now: Time) -> Option<Result<Answer, TableError>> {
-        let (shard, op, reach) = (self.shard, &self.op, self.reach.as_deref());
+        let shard = self.shard;
+        let op = &self.op;
+        let reach = self.reach.as_deref();
         let led = |shard: ShardId| views.get(shard.into());
         let Op::ListUntold(untold) = op else {
             return eggs_shard_core::look(led, shard, (op, reach), &self.cluster, now);

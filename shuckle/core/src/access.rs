@@ -229,7 +229,8 @@ pub(crate) mod tests {
             (counts.users, counts.invitations)
         };
         assert_eq!(counts(&table, 9), (0, 0));
-        let (role, secret_hash) = (pb::UserRole::Reader.into(), vec![1; 32].into());
+        let role = pb::UserRole::Reader.into();
+        let secret_hash = vec![1; 32].into();
         apply(
             &mut table,
             3,

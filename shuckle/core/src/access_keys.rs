@@ -166,7 +166,9 @@ fn open(
 }
 
 fn unsigned() -> pb::AccessKey {
-    let (user, root, root_path) = (ANONYMOUS.to_owned(), InodeId::ROOT.0, b"/"[..].into());
+    let user = ANONYMOUS.to_owned();
+    let root = InodeId::ROOT.0;
+    let root_path = b"/"[..].into();
     pb::AccessKey { user, root, root_path, uid: NOBODY, gid: NOBODY, ..Default::default() }
 }
 

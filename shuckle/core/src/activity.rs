@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn the_last_report_of_each_client_is_listed_for_a_while() {
-        let (mut activities, start) = (Activities::default(), Time(1));
+        let mut activities = Activities::default();
+        let start = Time(1);
         for op in [report(1, "ann", 1), report(1, "ann", 2), report(1, "bob", 3)] {
             activities.report(&op, start).unwrap();
         }
@@ -87,7 +88,8 @@ mod tests {
 
     #[test]
     fn the_list_is_bounded_and_has_only_lines_of_text() {
-        let (mut activities, start) = (Activities::default(), Time(1));
+        let mut activities = Activities::default();
+        let start = Time(1);
         assert!(activities.report(&pb::ReportActivity::default(), start).is_err());
         assert!(activities.report(&report(1, "a\n", 0), start).is_err());
         for client in 0..=CLIENTS_MAX as u64 {

@@ -88,7 +88,8 @@ pub fn outlook(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Op
         );
     }
     let seconds = || outlooks().filter(can_be_rebuilt).map(|outlook| outlook.seconds_left);
-    let (first, last) = (duration(seconds().min()?), duration(seconds().max()?));
+    let first = duration(seconds().min()?);
+    let last = duration(seconds().max()?);
     Some(if first == last {
         format!("repair begins in {first}")
     } else {

@@ -74,7 +74,8 @@ impl Health {
         report: &pb::BlockServiceReport,
         now: Time,
     ) -> bool {
-        let (id, works) = (BlockServiceId(report.id), report.problem.is_empty());
+        let id = BlockServiceId(report.id);
+        let works = report.problem.is_empty();
         let hosts = self.bucket_hosts.0.entry(id).or_default();
         hosts.retain(|other, (seen, _)| other != address && Health::fresh(*seen, now));
         if hosts.len() < HOSTS_MAX {

@@ -23,7 +23,8 @@ pub(crate) const ALL_GRANTS_MAX: u64 = 40_000;
 
 /// The area of grants on `/`. It has no row, and nothing is marked for it.
 fn whole() -> pb::Area {
-    let (path, state) = (b"/"[..].into(), AreaState::Marked.into());
+    let path = b"/"[..].into();
+    let state = AreaState::Marked.into();
     pb::Area { number: 0, directory: InodeId::ROOT.0, path, state, grants: 0, ..Default::default() }
 }
 
@@ -77,7 +78,8 @@ pub(crate) fn set(tx: &mut Tx<'_>, time: Time, op: &pb::SetGrant) -> Result<Repl
         // The first grant for unsigned requests adds their user, without a login.
         Err(Stop::Refused(_)) if is_public && schema::user(tx, &op.user)?.is_none() => {
             meta.users_added += 1;
-            let (role, number) = (UserRole::None.into(), meta.users_added);
+            let role = UserRole::None.into();
+            let number = meta.users_added;
             pb::UserRow { role, number, added_at: time.0, ..Default::default() }
         }
         user => user?,
@@ -226,7 +228,8 @@ pub(crate) fn described<'a>(
     view: &dyn Table,
     users: impl IntoIterator<Item = (&'a str, &'a [pb::Grant])>,
 ) -> Result<pb::Grants, TableError> {
-    let (mut all, mut numbers) = (pb::Grants::default(), BTreeSet::new());
+    let mut all = pb::Grants::default();
+    let mut numbers = BTreeSet::new();
     for (user, grants) in users {
         numbers.extend(grants.iter().map(|grant| grant.area));
         all.grants
@@ -376,7 +379,8 @@ pub(crate) mod tests {
         assert_eq!(grant(&mut table, "ann", 99, UserRole::Reader), RegistryError::Malformed.code());
         assert_eq!(grant(&mut table, "ann", 1, UserRole::Writer), 0);
 
-        let (op, mut open) = (op("ann", 1, UserRole::Reader), upgraded_cluster());
+        let op = op("ann", 1, UserRole::Reader);
+        let mut open = upgraded_cluster();
         let refusal = |table: &MemoryTable| match request(table, &op) {
             Err(Stop::Refused(error)) => error.message,
             other => panic!("{other:?}"),

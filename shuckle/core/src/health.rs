@@ -421,7 +421,8 @@ impl Health {
         if changed.is_empty() {
             return Ok(registered());
         }
-        let (address, failure_domain) = (op.address.clone(), op.failure_domain.clone());
+        let address = op.address.clone();
+        let failure_domain = op.failure_domain.clone();
         let put = pb::PutBlockServices {
             address,
             failure_domain,

@@ -52,7 +52,8 @@ impl Health {
         time: Time,
     ) -> Result<Option<pb::RegistryCommand>, TableError> {
         let view: &dyn Table = &ByRef(view);
-        let (is_stored, mut events) = (is_stored(view)?, Vec::new());
+        let is_stored = is_stored(view)?;
+        let mut events = Vec::new();
         if now.since(self.history.looked_at) >= LOOK_EVERY {
             self.history.looked_at = now;
             let shared = self.recent_map(view, now, LOOK_EVERY)?;

@@ -74,7 +74,8 @@ fn directory(counter: u64) -> u64 {
 }
 
 fn restripe(counter: u64) -> pb::PutJob {
-    let (kind, path) = (JanitorTaskRestripe.into(), format!("/{counter}"));
+    let kind = JanitorTaskRestripe.into();
+    let path = format!("/{counter}");
     pb::PutJob { id: 0, cancel: false, kind, directory: directory(counter), path }
 }
 

@@ -37,7 +37,8 @@ pub(crate) fn meta_at_needs(view: &dyn Table) -> Result<pb::RegistryMetaRow, Sto
 
 /// Refuses a store that applies commands as an older version does, or may do so after its next start.
 pub(crate) fn check(level: u32, op: &pb::RegisterStore) -> Result<(), pb::Error> {
-    let (kind, host) = (kind_name(op.kind()), &op.host);
+    let kind = kind_name(op.kind());
+    let host = &op.host;
     if op.level < level {
         let message = format!(
             "the {kind} service of host {host} is of an earlier version than this cluster, which was upgraded: \

@@ -212,7 +212,8 @@ mod tests {
     /// RG-37.
     #[test]
     fn a_limited_user_crowds_out_nobody() {
-        let (mut table, mut health) = (teams(), Health::new(Time(0), Duration::ZERO));
+        let mut table = teams();
+        let mut health = Health::new(Time(0), Duration::ZERO);
         grant(&mut table, "ann", 1, UserRole::Writer);
         let ann = pass(&table, "ann").caller();
         // The stopwatch stands still, while the log's time passes.
@@ -245,7 +246,8 @@ mod tests {
         }
 
         let mount = |process, has_ended| {
-            let (host, mountpoint) = ("h".to_owned(), "/m".to_owned());
+            let host = "h".to_owned();
+            let mountpoint = "/m".to_owned();
             let mount =
                 pb::Mount { host, mountpoint, process, started_at: process.into(), ..Default::default() };
             Op::RegisterMount(pb::RegisterMount { mount: Some(mount), has_ended })
@@ -273,7 +275,8 @@ mod tests {
             path: "/d".to_owned(),
             ..Default::default()
         };
-        let (address, failure_domain) = ("h:1".to_owned(), "h".to_owned());
+        let address = "h:1".to_owned();
+        let failure_domain = "h".to_owned();
         let disks = pb::PutBlockServices {
             address,
             failure_domain,

@@ -352,7 +352,8 @@ pub(crate) fn same_kind(id: StoreId, known: &pb::StoreRow, kind: pb::StoreKind) 
     if known.kind() == kind {
         return Ok(());
     }
-    let (was, is) = (schema::kind_name(known.kind()), schema::kind_name(kind));
+    let was = schema::kind_name(known.kind());
+    let is = schema::kind_name(kind);
     Err(conflict(format!("store {id} on host {} is a {was} store, not a {is} store", known.host)))
 }
 
@@ -459,7 +460,8 @@ pub(crate) fn of_kind(group: GroupId, id: StoreId, row: &pb::StoreRow) -> Result
     if schema::kind_of(group) == Some(row.kind()) {
         return Ok(());
     }
-    let (host, kind) = (&row.host, schema::kind_name(row.kind()));
+    let host = &row.host;
+    let kind = schema::kind_name(row.kind());
     Err(RegistryError::Malformed
         .with(format_args!("store {id} on host {host} is a {kind} store, asked for {group}")))
 }

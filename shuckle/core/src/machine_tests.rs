@@ -305,7 +305,8 @@ fn what_does_not_fit_is_refused_and_nothing_kept() {
         Command::SetFlags(pb::SetFlags { block_services: vec![1], set, clear, ..Default::default() })
     };
     let at = |host: &str, address: &str| {
-        let (host, address) = (host.to_owned(), address.to_owned());
+        let host = host.to_owned();
+        let address = address.to_owned();
         Command::PutStore(pb::PutStore { id: 1, kind: StoreShard.into(), host, address })
     };
     let cases = vec![

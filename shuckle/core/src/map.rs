@@ -142,7 +142,8 @@ impl Health {
 
     fn place(&self, group: GroupId, row: pb::GroupRow, now: Time) -> pb::GroupPlace {
         let membership = self.membership(group, &row);
-        let (leader, last) = (self.leader(group, now), self.last_lead(group));
+        let leader = self.leader(group, now);
+        let last = self.last_lead(group);
         let alive = match last {
             Some(_) => leader.is_some(),
             None => self.patient(now) && membership.is_some(),

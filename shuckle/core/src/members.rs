@@ -119,7 +119,8 @@ impl Check<'_> {
         for id in wanted.voters.iter().copied().map(StoreId) {
             let Some(row) = self.rows.get(&id) else { continue };
             if let Some(other) = hosts.insert(&row.host, id) {
-                let (group, host) = (self.group, &row.host);
+                let group = self.group;
+                let host = &row.host;
                 return Err(too_few(format!(
                     "{group}: stores {other} and {id} are both on host {host}, which fails as a whole"
                 )));
@@ -132,10 +133,11 @@ impl Check<'_> {
                 return Err(too_few(format!("{}: the {} is not alive", self.group, name(id, row))));
             }
         }
-        let (count, grows) =
-            (wanted.voters.len(), current.voters.iter().all(|id| wanted.voters.contains(id)));
+        let count = wanted.voters.len();
+        let grows = current.voters.iter().all(|id| wanted.voters.contains(id));
         if count < self.replicas && !grows {
-            let (group, replicas) = (self.group, self.replicas);
+            let group = self.group;
+            let replicas = self.replicas;
             return Err(too_few(format!("{group}: {count} of {replicas} replicas would be left")));
         }
         self.quorum(&wanted.voters, "would have")?;

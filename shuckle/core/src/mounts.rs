@@ -50,7 +50,8 @@ impl Heard {
 
     /// Whether `other` was sent before this: by an earlier process at the same place, or before the mount ended.
     fn is_newer_than(&self, other: &Heard) -> bool {
-        let (ours, theirs) = (self.mount.started_at, other.mount.started_at);
+        let ours = self.mount.started_at;
+        let theirs = other.mount.started_at;
         ours > theirs || (ours == theirs && self.has_ended)
     }
 

@@ -127,7 +127,9 @@ pub(crate) fn put(tx: &mut Tx<'_>, now: Time, date: Time, op: pb::PutPin) -> Res
     }
     let lock_date = lock_date(tx, date)?;
     let date = date_of_ends(tx, date)?;
-    let (mut others, mut bytes, mut instants) = (0, pin.encoded_len(), BTreeSet::from([pin.instant]));
+    let mut others = 0;
+    let mut bytes = pin.encoded_len();
+    let mut instants = BTreeSet::from([pin.instant]);
     for mut other in schema::pins(tx)? {
         if is_over(&other, date) && !locked::holds(&other, lock_date) {
             tx.delete(schema::pin_key(other.directory, &other.name))?;

@@ -176,7 +176,8 @@ struct Plan {
 
 impl Plan {
     fn new(groups: Vec<Group>) -> Plan {
-        let (mut load, mut leads) = (BTreeMap::new(), BTreeMap::new());
+        let mut load = BTreeMap::new();
+        let mut leads = BTreeMap::new();
         for group in &groups {
             for &id in &group.voters {
                 *load.entry(id).or_default() += 1;
@@ -474,7 +475,8 @@ impl Plan {
         let mut queue = VecDeque::from([from]);
         while let Some(here) = queue.pop_front() {
             if self.leads(here) + UNEVEN_LEADERS <= most {
-                let (mut path, mut to) = (Vec::new(), here);
+                let mut path = Vec::new();
+                let mut to = here;
                 while let Some(&(before, at)) = came.get(&to) {
                     path.push((at, to));
                     to = before;

@@ -114,7 +114,8 @@ impl World {
             }
         }
         for group in self.groups.keys().copied().collect::<Vec<_>>() {
-            let (mut real, wanted) = (self.groups[&group].clone(), self.wanted(group));
+            let mut real = self.groups[&group].clone();
+            let wanted = self.wanted(group);
             let live: Vec<u64> = real.voters.iter().copied().filter(|&id| self.up(id)).collect();
             let quorum = live.len() > real.voters.len() / 2;
             let there = wanted.voters.iter().all(|id| real.voters.contains(id) || self.up(*id));
@@ -247,7 +248,8 @@ impl World {
             let mut leads = load.clone();
             let mut calm = true;
             for &group in &groups {
-                let (mut wanted, real) = (self.wanted(group), &self.groups[&group]);
+                let mut wanted = self.wanted(group);
+                let real = &self.groups[&group];
                 if wanted.voters.is_empty() {
                     // The registry's own, before there is anything to decide about it.
                     wanted.voters.clone_from(&real.voters);

@@ -212,7 +212,8 @@ fn add_host(tx: &mut Tx<'_>, restored: &Restored) -> Result<(), TableError> {
         let Some(&(id, _)) = restored.stores.iter().find(|(_, its)| *its == kind) else {
             return Err(TableError(format!("the restored host has no {} store", kind_name(kind))));
         };
-        let (host, registered_at) = (restored.host.clone(), restored.now.0);
+        let host = restored.host.clone();
+        let registered_at = restored.now.0;
         let store = pb::StoreRow { kind: kind.into(), host, registered_at, ..Default::default() };
         tx.put(schema::store_key(id), store.encode_to_vec())?;
         let row = pb::GroupRow {

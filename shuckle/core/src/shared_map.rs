@@ -101,7 +101,8 @@ impl Health {
             earlier.filter(|(version, _)| *version != map.whole.version).take(VERSIONS_KEPT).cloned(),
         );
         let map = Arc::new(map);
-        let (built, builds) = (Some((Arc::clone(&map), applied)), self.last_map.builds + 1);
+        let built = Some((Arc::clone(&map), applied));
+        let builds = self.last_map.builds + 1;
         self.last_map = LastMap { built, has_reports: false, builds };
         Ok(map)
     }
@@ -146,7 +147,8 @@ impl SharedMap {
     pub fn answer(&self, op: &pb::ClusterMap, now: Time) -> pb::ClusterMapReply {
         let form = if op.routes_only { &self.routes } else { &self.whole };
         if self.is_known(op) {
-            let (version, access) = (form.version, form.access.clone());
+            let version = form.version;
+            let access = form.access.clone();
             return pb::ClusterMapReply {
                 now: now.0,
                 version,

@@ -162,7 +162,8 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
     }
     for (index, report) in sharing.iter().enumerate() {
         for task in &report.tasks {
-            let (kind, about) = (task.kind, task.about);
+            let kind = task.kind;
+            let about = task.about;
             if is_divided(task) {
                 parts.entry((kind, about)).or_default().push(Part { index, host: &report.host, task });
             } else if report.boot != chosen.boot

@@ -56,7 +56,8 @@ fn the_janitors_that_are_alive_and_not_stuck_share() {
 
 #[test]
 fn a_janitor_of_an_earlier_version_does_everything_or_nothing() {
-    let (old, new) = (pb::RegisterJanitor { share: None, ..janitor("a", vec![]) }, janitor("b", vec![]));
+    let old = pb::RegisterJanitor { share: None, ..janitor("a", vec![]) };
+    let new = janitor("b", vec![]);
     assert_eq!(shares(&heard([new.clone(), old.clone()]), NOW), "a -, b 0/1");
     let mut janitors = heard([old, new]);
     assert_eq!(shares(&janitors, NOW), "a 0/1, b -");
@@ -173,7 +174,8 @@ fn janitors_of_0_3_0_get_no_share_of_upkeep() {
             .map(|member| member.upkeep_share.map(|share| (share.index, share.count)))
             .collect::<Vec<_>>()
     };
-    let (old, new) = (|host| janitor(host, vec![]), |host| with_upkeep(host, vec![]));
+    let old = |host| janitor(host, vec![]);
+    let new = |host| with_upkeep(host, vec![]);
     assert_eq!(shares([new("a"), old("b"), new("c")]), [Some((0, 2)), None, Some((1, 2))]);
     assert_eq!(shares([old("a"), new("b"), new("c")]), [None; 3], "the chosen one does all of it");
 }

@@ -82,7 +82,8 @@ impl Health {
         self.remember(&others, id, op, now);
         let moved = row.is_none_or(|row| row.host != op.host || row.address != op.address);
         if moved {
-            let (host, address) = (op.host.clone(), op.address.clone());
+            let host = op.host.clone();
+            let address = op.address.clone();
             return Ok(log(Command::PutStore(pb::PutStore { id: op.id, kind: op.kind, host, address })));
         }
         let groups = self.new_memberships(view, id, op)?;

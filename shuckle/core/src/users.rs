@@ -373,7 +373,8 @@ mod tests {
         let mut table = upgraded_cluster();
         apply(&mut table, 3, add("ann", b"one"));
         for user in ["ann", names::ANONYMOUS] {
-            let (directory, role) = (eggs_proto::InodeId::ROOT.0, pb::UserRole::Reader.into());
+            let directory = eggs_proto::InodeId::ROOT.0;
+            let role = pb::UserRole::Reader.into();
             let grant = pb::SetGrant { user: user.to_owned(), directory, role, ..Default::default() };
             assert_eq!(code(&apply(&mut table, 3, Command::SetGrant(grant))), 0);
         }

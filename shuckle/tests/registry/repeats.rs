@@ -33,7 +33,9 @@ async fn rows(registry: &Registry) -> String {
     let groups = registry.call(Op::ListUserGroups(pb::ListUserGroups {})).await.unwrap();
     let links = registry.call(Op::ListShareLinks(pb::ListShareLinks::default())).await.unwrap();
     let audit = registry.call(Op::ListAudit(pb::ListAudit { before: 0, limit: 100 })).await.unwrap();
-    let (wanted, jobs, paused) = (&map.groups[0].wanted, &map.jobs, map.collection_paused);
+    let wanted = &map.groups[0].wanted;
+    let jobs = &map.jobs;
+    let paused = map.collection_paused;
     format!(
         "{flags:?} {draining:?} {wanted:?} {jobs:?} {paused} {:?} {users:?} {grants:?} {areas:?} {keys:?} {groups:?} {links:?} \
          {invitations} {audit:?}",
@@ -105,7 +107,8 @@ fn writes(now: u64) -> Vec<Op> {
         pb::Export { directory, path: "/".to_owned(), bucket: "s3://b".to_owned(), ..Default::default() };
     let remove = Op::RemoveUser(pb::RemoveUser { name: "ann".to_owned() });
     let grant = |role: pb::UserRole| {
-        let (user, directory) = ("ann".to_owned(), directory + 256);
+        let user = "ann".to_owned();
+        let directory = directory + 256;
         Op::SetGrant(pb::SetGrant { user, directory, path: "/d".into(), role: role.into() })
     };
     let marked = |number| {

@@ -94,7 +94,8 @@ async fn what_is_not_allowed_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let shuckle = Shuckle::start(directory.path()).await;
     let registry = shuckle.join(Some(SECRET)).await;
-    let (address, other) = ([shuckle.address.to_string()], Secret::from_bytes([6; 32]));
+    let address = [shuckle.address.to_string()];
+    let other = Secret::from_bytes([6; 32]);
     let error = Registry::join(&address, Some(other), None, &Default::default()).await.unwrap_err();
     assert!(error.to_string().contains("secret"), "{error}");
     let stranger = shuckle.join(None).await;
@@ -331,7 +332,8 @@ async fn a_closed_cluster_gives_passes_to_users_and_the_secret_to_invited_hosts(
 
     let secret = Bytes::from_static(b"of a login");
     let secret_hash = Bytes::copy_from_slice(blake3::hash(&secret).as_bytes());
-    let (name, role) = ("ann".to_owned(), pb::UserRole::Admin.into());
+    let name = "ann".to_owned();
+    let role = pb::UserRole::Admin.into();
     let add = Op::AddUser(pb::AddUser {
         name: name.clone(),
         role,
@@ -372,7 +374,8 @@ async fn a_new_secret_ends_logins_and_invitations() {
     let registry = shuckle.join(Some(SECRET)).await;
     let shown = Bytes::from_static(b"by a login and a new host");
     let hash = Bytes::copy_from_slice(blake3::hash(&shown).as_bytes());
-    let (name, role) = ("eve".to_owned(), pb::UserRole::Admin.into());
+    let name = "eve".to_owned();
+    let role = pb::UserRole::Admin.into();
     let add = pb::AddUser { name: name.clone(), role, secret_hash: hash.clone(), ..Default::default() };
     registry.call(Op::AddUser(add)).await.unwrap();
     registry.call(Op::Invite(pb::Invite { number_hash: hash })).await.unwrap();

@@ -63,12 +63,14 @@ impl Shuckle {
     pub async fn open(config: Config, listener: TcpListener) -> Result<Shuckle, OpenError> {
         let service = Arc::new(Service::open(config).await?);
         let address = listener.local_addr().unwrap();
-        let (stop, close) = (CancellationToken::new(), CancellationToken::new());
+        let stop = CancellationToken::new();
+        let close = CancellationToken::new();
         let router = service.router();
         let router = router.merge(metrics::router(service.health()));
         let routes = service.encrypted(Routes::from(router).with(peer_streams(vec![service.peers()])));
         let served = tokio::spawn(server::serve(listener, routes, close.clone()));
-        let (runs, told) = (Arc::clone(&service), stop.clone());
+        let runs = Arc::clone(&service);
+        let told = stop.clone();
         let ran = tokio::spawn(async move { runs.run(told).await });
         Ok(Shuckle { service, address, stop, close, served, ran })
     }
@@ -94,7 +96,8 @@ impl Shuckle {
     }
 
     pub async fn page(&self, path: &str) -> String {
-        let (address, path) = (self.address, path.to_owned());
+        let address = self.address;
+        let path = path.to_owned();
         let get = move || {
             let mut stream = std::net::TcpStream::connect(address).unwrap();
             write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").unwrap();

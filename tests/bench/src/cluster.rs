@@ -189,7 +189,8 @@ impl Cluster {
 
     /// A client with other options than the defaults.
     pub async fn client_with(&self, change: impl FnOnce(Options) -> Options) -> Result<Client> {
-        let (shuckle, secret) = (self.addrs.clone(), self.secret.clone());
+        let shuckle = self.addrs.clone();
+        let secret = self.secret.clone();
         let options = change(Options { shuckle, secret, ..Options::default() });
         let connected = ClientBuilder::from(options).connect().await;
         connected.with_context(|| format!("no cluster at {}", self.addrs.join(", ")))

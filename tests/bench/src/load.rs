@@ -118,7 +118,8 @@ impl<'a> Load<'a> {
         let work = async |until: Option<Instant>| {
             let mut tasks = tokio::task::JoinSet::new();
             for (index, (worker, &before)) in workers.iter().zip(&counts).enumerate() {
-                let (worker, operation) = (Arc::clone(worker), operation.clone());
+                let worker = Arc::clone(worker);
+                let operation = operation.clone();
                 tasks.spawn(async move {
                     let mut done = before;
                     while done < times && until.is_none_or(|until| Instant::now() < until) {
@@ -149,12 +150,15 @@ impl<'a> Load<'a> {
         let slices = time.map_or(vec![None], |time| turn.slices(time).map(Some).collect());
         // Work without a time limit may take too long for a cluster to stand still.
         let frozen = time.and(self.cluster.pid());
-        let (mut operations, mut took, mut cpu) = (0, Duration::ZERO, 0.0);
+        let mut operations = 0;
+        let mut took = Duration::ZERO;
+        let mut cpu = 0.0;
         // All builds end what they have prepared before one of them stands still …
         turn.pass().await;
         for slice in slices {
             turn.pass_frozen(frozen).await?;
-            let (cpu_before, began) = (self.cluster.cpu()?, Instant::now());
+            let cpu_before = self.cluster.cpu()?;
+            let began = Instant::now();
             operations += work(slice.map(|slice| began + slice)).await?;
             took += began.elapsed();
             cpu += self.cluster.cpu()? - cpu_before;

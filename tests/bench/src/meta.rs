@@ -97,7 +97,9 @@ impl Bench<'_> {
         if !self.setup.wants(name) {
             return Ok(());
         }
-        let (mut rates, mut fsyncs, mut alone) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rates = Vec::new();
+        let mut fsyncs = Vec::new();
+        let mut alone = Vec::new();
         for run in 0..self.setup.runs {
             let workers = self.load.workers(&format!("{name}-{clients}-{run}"), clients, place).await?;
             // A cluster that runs already may have its counters elsewhere.
@@ -137,7 +139,8 @@ impl Bench<'_> {
             if n == 0 {
                 worker.directory.make("name-0").file("").await?;
             }
-            let (from, to) = (format!("name-{n}"), format!("name-{}", n + 1));
+            let from = format!("name-{n}");
+            let to = format!("name-{}", n + 1);
             worker.directory.rename_to(from, &worker.directory, to, Replace::Refuse).await?;
             Ok(())
         };
@@ -149,7 +152,8 @@ impl Bench<'_> {
     async fn move_across(&mut self) -> Result<()> {
         let to_and_fro = |worker: Arc<Worker>, n: u64| {
             let place = |side: u64| format!("{}/side-{side}", worker.path);
-            let (here, there) = (place(n % 2), place((n + 1) % 2));
+            let here = place(n % 2);
+            let there = place((n + 1) % 2);
             async move {
                 if n == 0 {
                     worker.client.make(&here).directory().await?;
@@ -157,7 +161,8 @@ impl Bench<'_> {
                     let file = format!("{here}/file");
                     worker.client.make(file).file("").await?;
                 }
-                let (from, to) = (format!("{here}/file"), format!("{there}/file"));
+                let from = format!("{here}/file");
+                let to = format!("{there}/file");
                 worker.client.rename(from, to, Replace::Refuse).await?;
                 Ok(())
             }

@@ -93,7 +93,8 @@ async fn costs(setup: &Setup, directory: &Path) -> Result<(Costs, Cluster)> {
 pub async fn put(cluster: &Cluster, name: &str, directories: u32, files: u32) -> Result<()> {
     let mut workers = JoinSet::new();
     for worker in 0..AT_ONCE {
-        let (client, name) = (cluster.client().await?, name.to_owned());
+        let client = cluster.client().await?;
+        let name = name.to_owned();
         workers.spawn(async move {
             for directory in (worker..directories).step_by(AT_ONCE as usize) {
                 start::put_files(&client, &format!("/{name}-{directory}"), files).await?;

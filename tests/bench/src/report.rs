@@ -126,7 +126,10 @@ impl Report {
     }
 
     fn rows(&self, figure: &Figure) -> Vec<Row> {
-        let (name, clients, unit, samples) = (&figure.name, figure.clients, figure.unit, &figure.samples);
+        let name = &figure.name;
+        let clients = figure.clients;
+        let unit = figure.unit;
+        let samples = &figure.samples;
         let mut rows = Vec::new();
         for (build, own) in self.builds.iter().zip(samples).filter(|(_, own)| !own.is_empty()) {
             // Builds that take turns have no bounds: an earlier release need not keep them.

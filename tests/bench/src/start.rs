@@ -93,7 +93,8 @@ pub async fn rest(setup: &Setup, cluster: &Cluster) -> Result<(f64, f64)> {
     let settled = Instant::now() + SETTLE;
     setup.turn.pass().await;
     sleep_until(settled.into()).await;
-    let (before, began) = (measure::cpu_seconds(&process)?, Instant::now());
+    let before = measure::cpu_seconds(&process)?;
+    let began = Instant::now();
     setup.turn.pass().await;
     sleep_until((began + REST).into()).await;
     let used = measure::cpu_seconds(&process)? - before;

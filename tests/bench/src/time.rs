@@ -149,7 +149,8 @@ async fn first_of_many(setup: &Setup, report: &mut Report, client: &Client) -> R
 
 /// One name among a thousand has a million versions that are older than the instant. All names have a later version, too.
 async fn above_million(setup: &Setup, report: &mut Report, client: &Client) -> Result<()> {
-    let (directory, empty) = (new_directory(client, "/above").await?, Bytes::new());
+    let directory = new_directory(client, "/above").await?;
+    let empty = Bytes::new();
     let version = SmallFile { name: "file-7".into(), replace: Replace::File, ..SmallFile::default() };
     for _ in 0..1000 {
         put_many(&directory, std::iter::repeat_n(version.clone(), CALL as usize)).await?;
@@ -185,7 +186,8 @@ async fn now_and_then<Rate: Future<Output = Result<f64>>>(
 
 /// Entries in a second.
 async fn list(setup: &Setup, directory: &Directory, at: Time, expected: u32) -> Result<f64> {
-    let (began, mut entries) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut entries = 0;
     while began.elapsed() < setup.run_time {
         let mut listing = directory.list(ListOptions { at, ..ListOptions::default() });
         let mut seen = 0;
@@ -200,7 +202,9 @@ async fn list(setup: &Setup, directory: &Directory, at: Time, expected: u32) -> 
 
 /// How often in a second the attributes of a file with a thousand versions are read, by path.
 async fn stats(setup: &Setup, client: &Client, at: Time) -> Result<f64> {
-    let (began, view, mut done) = (Instant::now(), client.at(at), 0_u32);
+    let began = Instant::now();
+    let view = client.at(at);
+    let mut done = 0_u32;
     while began.elapsed() < setup.run_time {
         view.stat("/versions/file-7").await?;
         done += 1;
@@ -265,7 +269,8 @@ async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: 
                 knows_moved_versions: true,
                 ..pb::Removal::default()
             };
-            let (cpu, began) = (cluster.cpu()?, Instant::now());
+            let cpu = cluster.cpu()?;
+            let began = Instant::now();
             let gone = collect_all(&upkeep, &directory, &order, effort).await?;
             ensure!(gone == u64::from(COLLECTED), "{gone} entries were collected");
             samples.push(sample(gone, began.elapsed(), cluster.cpu()? - cpu));
@@ -291,7 +296,8 @@ async fn collect_all(
     order: &pb::Removal,
     effort: Effort,
 ) -> Result<u64> {
-    let (mut entries, mut gone) = (upkeep.dead_entries(directory.inode()), 0);
+    let mut entries = upkeep.dead_entries(directory.inode());
+    let mut gone = 0;
     while let Some(page) = entries.next_page(effort.page_entries(1)).await? {
         for batch in page.chunks(effort.step_entries()) {
             let death = |entry: &pb::Entry| pb::CollectedDeath {
@@ -378,7 +384,8 @@ async fn is_collecting(cluster: &Cluster) -> Result<bool> {
 
 /// Makes new files for the time of a run, one after the other. Returns how long each took.
 async fn creates(setup: &Setup, directory: &Directory, prefix: &str) -> Result<Vec<Duration>> {
-    let (began, mut took) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut took = Vec::new();
     while began.elapsed() < setup.run_time {
         let asked = Instant::now();
         let name = format!("{prefix}-{}", took.len());

@@ -56,7 +56,8 @@ impl Up {
     /// # Panics
     /// When a step fails.
     pub fn lose_stores_and_restore(self) {
-        let (ctl, data) = (self.ctl(), self.data().to_owned());
+        let ctl = self.ctl();
+        let data = self.data().to_owned();
         ctl.back_up();
         self.kill();
         for store in ["shuckle", "shard", "crossdir"] {

@@ -28,7 +28,8 @@ pub fn blocks(up: &Up) -> usize {
 pub async fn until_propagated(client: &Client) {
     let told = async {
         loop {
-            let (mut pages, mut left) = (Upkeep::new(client).unpropagated(), 0);
+            let mut pages = Upkeep::new(client).unpropagated();
+            let mut left = 0;
             while let Some(page) = pages.next().await.unwrap() {
                 left += page.untold.len() + page.awaited.len();
             }

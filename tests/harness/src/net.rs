@@ -243,18 +243,20 @@ impl Network {
     }
 
     fn rule(&self, change: &str, from: Option<usize>, to: usize) -> Result<(), String> {
-        let (name, to) =
-            (from.map_or_else(|| self.client(), |host| self.host(host)), self.address(to).to_string());
+        let name = from.map_or_else(|| self.client(), |host| self.host(host));
+        let to = self.address(to).to_string();
         ip(&["-n", &name, "rule", change, "to", &to, "ipproto", "tcp", "dport", "5000-5099", "prohibit"])
     }
 
     fn drop_packets(&self, host: usize, side: &str, filter: &str) -> Result<(), String> {
-        let (hub, port) = (self.hub(), port(host));
+        let hub = self.hub();
+        let port = port(host);
         tc(&["-n", &hub, "filter", "add", "dev", &port, side, "bpf", "direct-action", "bytecode", filter])
     }
 
     fn try_heal(&self, host: usize) -> Result<(), String> {
-        let (hub, port) = (self.hub(), port(host));
+        let hub = self.hub();
+        let port = port(host);
         ["ingress", "egress"]
             .iter()
             .try_for_each(|side| tc(&["-n", &hub, "filter", "del", "dev", &port, side]))

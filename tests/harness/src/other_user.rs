@@ -28,7 +28,8 @@ impl OtherUser {
         assert!(geteuid().is_root(), "only root can run programs as another user");
         let user = OtherUser { home: scratch() };
         chown(user.home(), Some(OTHER), Some(OTHER)).expect("chown");
-        let (built, own) = (binary("eggsctl"), user.home().join("eggsctl"));
+        let built = binary("eggsctl");
+        let own = user.home().join("eggsctl");
         // A link costs nothing, but both folders must be on one file system.
         fs::hard_link(&built, &own).or_else(|_| fs::copy(&built, &own).map(drop)).expect("a program");
         let mut version = Command::new(own);

@@ -168,7 +168,8 @@ pub fn listing(root: &Path) -> BTreeMap<Vec<u8>, String> {
 /// # Panics
 /// When they differ; says where.
 pub fn assert_same_tree(left: &Path, right: &Path) {
-    let (left, right) = (listing(left), listing(right));
+    let left = listing(left);
+    let right = listing(right);
     assert!(!left.is_empty(), "nothing to compare");
     for (path, what) in &left {
         let shown = String::from_utf8_lossy(path);

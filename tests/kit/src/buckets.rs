@@ -59,7 +59,8 @@ impl BucketServer {
     /// When it does not start.
     pub fn start(software: Software, folder: &Path) -> BucketServer {
         std::fs::create_dir_all(folder).expect("a folder");
-        let (address, mut command) = (reserve_port(), Command::new(software.program()));
+        let address = reserve_port();
+        let mut command = Command::new(software.program());
         match software {
             Software::Minio => {
                 command.args([
@@ -75,7 +76,8 @@ impl BucketServer {
                 );
             }
             Software::Garage => {
-                let (rpc, secret) = (reserve_port(), Self::SECRET);
+                let rpc = reserve_port();
+                let secret = Self::SECRET;
                 let settings = format!(
                     "metadata_dir = 'meta'\ndata_dir = 'data'\ndb_engine = 'sqlite'\nreplication_factor = 1\ncompression_level = 'none'\n\
                      rpc_bind_addr = '{rpc}'\nrpc_public_addr = '{rpc}'\nrpc_secret = '{secret}'\n\
@@ -172,7 +174,8 @@ impl BucketServer {
 
     /// The variables with which a program reaches it at `address`: its own, or that of a proxy.
     pub fn variables(&self, address: SocketAddr) -> Vec<(&'static str, String)> {
-        let (url, secret) = (format!("http://{address}"), Self::SECRET.to_owned());
+        let url = format!("http://{address}");
+        let secret = Self::SECRET.to_owned();
         if self.software == Software::Azurite {
             let endpoint = format!("{url}/{ACCOUNT}");
             return vec![
@@ -197,7 +200,8 @@ impl BucketServer {
 
     /// The same through a proxy.
     pub fn rclone_at(&self, address: SocketAddr) -> Command {
-        let (url, mut command) = (format!("http://{address}"), Command::new("rclone"));
+        let url = format!("http://{address}");
+        let mut command = Command::new("rclone");
         let settings = match self.software {
             Software::Azurite => vec![("TYPE", "azureblob"), ("ACCOUNT", ACCOUNT), ("KEY", Self::SECRET)],
             _ => vec![

@@ -181,7 +181,8 @@ impl Head {
 impl Shared {
     fn serve(&self, mut to_near: TcpStream) -> io::Result<()> {
         to_near.set_nodelay(true)?;
-        let (mut from_near, mut far) = (BufReader::new(to_near.try_clone()?), None);
+        let mut from_near = BufReader::new(to_near.try_clone()?);
+        let mut far = None;
         loop {
             let request = Head::read(&mut from_near)?;
             let accepts_gzip = request.value("accept-encoding") == Some("gzip");
@@ -276,7 +277,8 @@ impl Shared {
         while bytes > 0 {
             let piece = &mut buffer[..PIECE_BYTES.min(bytes as usize)];
             from.read_exact(piece)?;
-            let (rate, now) = (self.rate.load(Relaxed), Instant::now());
+            let rate = self.rate.load(Relaxed);
+            let now = Instant::now();
             let due = direction.free_at.lock().ok().filter(|_| rate > 0).map(|mut free_at| {
                 *free_at = now.checked_sub(BURST).unwrap_or(now).max(*free_at)
                     + Duration::from_secs_f64(piece.len() as f64 / rate as f64);

@@ -34,7 +34,8 @@ impl Protocol {
     /// Runs a step of an undelete on its shard; see [`crate::shard`].
     pub(crate) fn run_undelete(&self, state: &mut State, transaction: Transaction, step: Step) -> bool {
         let Op::Undelete { target, death, new } = self.scenario.ops[transaction] else { unreachable!() };
-        let (at, death) = (usize::from(target), usize::from(death));
+        let at = usize::from(target);
+        let death = usize::from(death);
         let by = Some(transaction as u8);
         let parent = self.scenario.parent(new);
         let new = usize::from(new);
@@ -96,7 +97,8 @@ impl Protocol {
     /// The same for a purge.
     pub(crate) fn run_purge(&self, state: &mut State, transaction: Transaction, step: Step) -> bool {
         let Op::Purge { target, death } = self.scenario.ops[transaction] else { unreachable!() };
-        let (at, death) = (usize::from(target), usize::from(death));
+        let at = usize::from(target);
+        let death = usize::from(death);
         let by = Some(transaction as u8);
         match step {
             Step::LockDirectory => {

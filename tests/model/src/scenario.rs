@@ -116,7 +116,8 @@ impl Scenario {
         (new, new_name): (Directory, u8),
     ) -> Scenario {
         assert!(old != new && target != new && target != ROOT);
-        let (old, new) = (self.edge(old, old_name), self.edge(new, new_name));
+        let old = self.edge(old, old_name);
+        let new = self.edge(new, new_name);
         self.push(Op::Move { target, old, new, over: None })
     }
 
@@ -262,7 +263,8 @@ impl Scenario {
         (other, other_parent): (Directory, Directory),
     ) -> Scenario {
         assert!(one != other && parent != other_parent && one != other_parent && other != parent);
-        let (edge, other_edge) = (self.edge(parent, one), self.edge(other_parent, other));
+        let edge = self.edge(parent, one);
+        let other_edge = self.edge(other_parent, other);
         self.push(Op::Exchange { one, edge, other, other_edge })
     }
 

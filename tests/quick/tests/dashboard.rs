@@ -133,7 +133,8 @@ fn metrics_and_health() {
 
 /// Reads the Prometheus text format; the families that have values.
 fn metrics(text: &str) -> BTreeSet<String> {
-    let (mut described, mut declared) = (BTreeSet::new(), BTreeSet::new());
+    let mut described = BTreeSet::new();
+    let mut declared = BTreeSet::new();
     let mut families = BTreeSet::new();
     for line in text.lines().filter(|line| !line.is_empty()) {
         if let Some(comment) = line.strip_prefix('#') {

@@ -39,7 +39,8 @@ fn assert_same(left: Option<&Files>, right: Option<&Files>, what: &str) {
             |(path, what): (&Vec<u8>, &String)| (String::from_utf8_lossy(path).into_owned(), what.clone());
         files.into_iter().flatten().map(shown).collect()
     };
-    let (left_entries, right_entries) = (entries(left), entries(right));
+    let left_entries = entries(left);
+    let right_entries = entries(right);
     let differ: Vec<_> = left_entries.symmetric_difference(&right_entries).collect();
     assert!(differ.is_empty() && left.is_some() == right.is_some(), "{what}: {differ:#?}");
 }
@@ -154,11 +155,14 @@ fn a_newer_format() {
 #[test]
 fn a_directory_of_another_cluster() {
     let folder = scratch();
-    let (ours, theirs) = (folder.path().join("ours"), folder.path().join("theirs"));
-    let (our_id, their_id) = (stopped_cluster(&ours), stopped_cluster(&theirs));
+    let ours = folder.path().join("ours");
+    let theirs = folder.path().join("theirs");
+    let our_id = stopped_cluster(&ours);
+    let their_id = stopped_cluster(&theirs);
     assert_ne!(our_id, their_id);
     for part in ["shuckle", "shard", "crossdir"] {
-        let (own, aside) = (ours.join(part), folder.path().join("aside"));
+        let own = ours.join(part);
+        let aside = folder.path().join("aside");
         fs::rename(&own, &aside).unwrap();
         fs::rename(theirs.join(part), &own).unwrap();
         let before = without_locks(&ours);
@@ -182,7 +186,8 @@ fn a_directory_of_another_cluster() {
 #[test]
 fn a_disk_of_another_cluster_is_not_touched() {
     let folder = scratch();
-    let (ours, theirs) = (folder.path().join("ours"), folder.path().join("theirs"));
+    let ours = folder.path().join("ours");
+    let theirs = folder.path().join("theirs");
     stopped_cluster(&ours);
     stopped_cluster(&theirs);
     remove_folder(ours.join("disks/03"));

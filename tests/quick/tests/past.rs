@@ -415,7 +415,8 @@ fn a_tree_that_was_removed_comes_back_as_it_was() {
         run(&mut ctl.command(words.split_whitespace()), b"", Duration::from_secs(600)).ok();
         began.elapsed()
     };
-    let (put, removed) = (took("put -r tree /tree"), took("rm -r /tree"));
+    let put = took("put -r tree /tree");
+    let removed = took("rm -r /tree");
     assert_eq!(ctl.names("/"), [""; 0]);
     let undeleted = took("undelete -r /tree");
     println!("{files} files: put in {put:.1?}, removed in {removed:.1?}, undeleted in {undeleted:.1?}");

@@ -439,7 +439,8 @@ impl Machine for BuggyShard {
         command: &[u8],
     ) -> Result<Outcome<Self::Effect>, TableError> {
         let mut time = time;
-        let (logged, mut command) = (command, Cow::Borrowed(command));
+        let logged = command;
+        let mut command = Cow::Borrowed(command);
         if self.program < LEVEL {
             command = as_old_program(tx, &command, self.program)?.into();
         }
@@ -792,7 +793,8 @@ fn by_half(command: &[u8], bug: Bug) -> Vec<u8> {
                 op.op = nothing(set.owners.first().map_or(0, |owner| owner.directory));
             }
             (Some(Op::SettleEdge(step)), Bug::HalfExchange) => {
-                let (transaction, directory) = (step.transaction, step.directory);
+                let transaction = step.transaction;
+                let directory = step.directory;
                 let name = std::mem::take(&mut step.name);
                 op.op = Some(Op::UnlockEdge(pb::UnlockEdge { transaction, directory, name }));
             }

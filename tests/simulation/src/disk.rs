@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn what_was_synced_survives_and_what_was_not_may_not() {
-        let (mut lost, mut torn) = (0, 0);
+        let mut lost = 0;
+        let mut torn = 0;
         for seed in 0..40 {
             let mut disk = VirtualDisk::new(10_000);
             disk.write("file", 0, b"kept").unwrap();

@@ -38,8 +38,10 @@ pub(crate) struct Death {
 
 impl Death {
     pub fn listed(directory: InodeId, entry: &pb::Entry) -> Death {
-        let (edge, target) = (Edge { directory, name: entry.name.clone() }, InodeId(entry.target));
-        let (created_at, died_at) = (Time(entry.created_at), Time(entry.died_at));
+        let edge = Edge { directory, name: entry.name.clone() };
+        let target = InodeId(entry.target);
+        let created_at = Time(entry.created_at);
+        let died_at = Time(entry.died_at);
         Death { edge, target, created_at, died_at, owned: entry.owned }
     }
 }

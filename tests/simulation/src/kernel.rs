@@ -292,7 +292,9 @@ impl Kernel {
         batch: PeerBatch,
     ) -> bool {
         let cut = self.cut.contains(&(from, to)) || self.peers_cut.contains(&(from, to));
-        let (now, breaks, delay) = (self.now, self.chance(self.weather.broken), self.delay());
+        let now = self.now;
+        let breaks = self.chance(self.weather.broken);
+        let delay = self.delay();
         let again = self.rng.random_range(MILLISECOND..300 * MILLISECOND);
         let link = self.links.entry((from, to)).or_default();
         if cut {
@@ -308,7 +310,8 @@ impl Kernel {
             return false;
         }
         link.last_arrival = link.last_arrival.max(now + delay);
-        let (when, stream) = (link.last_arrival, link.stream);
+        let when = link.last_arrival;
+        let stream = link.stream;
         self.at(when, Event::Peer(PeerEnvelope { from, to, from_store, to_store, stream, batch }));
         true
     }

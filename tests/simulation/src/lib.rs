@@ -345,7 +345,8 @@ impl fmt::Display for Totals {
             sum.versions, sum.files
         )?;
         writeln!(f, "longest wake of a sleeping group without its leader: {} ms", self.wake_ms_max)?;
-        let (lost, flipped) = (sum.disks_lost, sum.bits_flipped);
+        let lost = sum.disks_lost;
+        let flipped = sum.bits_flipped;
         writeln!(
             f,
             "spans repaired among faults: {}; dead entries collected: {}; blocks erased: {}",

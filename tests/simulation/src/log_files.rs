@@ -19,7 +19,8 @@ pub(crate) fn open(log: &MemoryLog, recycles: bool, bug: Option<Bug>) -> Result<
     let stale = log_loss::stale_files(&files.numbers(), may_have_gaps)?;
     let named = files.leave_out(stale);
     files.recycles = recycles;
-    let (end, written) = (files.end(), files.written());
+    let end = files.end();
+    let written = files.written();
     log.set_files(files);
     if bug != Some(Bug::LossIsGap) {
         end.must_reach(written)?;

@@ -50,7 +50,8 @@ fn run_all(
     let (next, (sender, receiver)) = (AtomicU64::new(first), mpsc::channel());
     thread::scope(|scope| {
         for _ in 0..jobs {
-            let (next, sender) = (&next, sender.clone());
+            let next = &next;
+            let sender = sender.clone();
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -61,7 +62,8 @@ fn run_all(
             });
         }
         drop(sender);
-        let (mut waiting, mut due) = (BTreeMap::new(), first);
+        let mut waiting = BTreeMap::new();
+        let mut due = first;
         for (seed, result) in receiver {
             waiting.insert(seed, result);
             while let Some(result) = waiting.remove(&due) {
@@ -77,7 +79,8 @@ const TOLD_MAX: u64 = 500;
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let (clients, shards) = (args.options.clients.max(1), args.options.shards.clamp(2, 256));
+    let clients = args.options.clients.max(1);
+    let shards = args.options.shards.clamp(2, 256);
     let options = Options { clients, shards, ..args.options };
     // A panic is a failure like any other, told once.
     std::panic::set_hook(Box::new(|_| {}));
@@ -85,7 +88,9 @@ fn main() -> ExitCode {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let jobs = if first == last { 1 } else { args.jobs.unwrap_or(cores).max(1) };
     let all = last - first + 1;
-    let (mut caught, mut totals, begun) = (Vec::new(), Totals::default(), Instant::now());
+    let mut caught = Vec::new();
+    let mut totals = Totals::default();
+    let begun = Instant::now();
     run_all((first, last), &options, jobs, |seed, result| match result {
         Ok(report) => {
             totals.add(&report);

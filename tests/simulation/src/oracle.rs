@@ -156,7 +156,8 @@ impl Oracle {
             if entry.index <= ends.committed {
                 let known = *self.committed.entry((group, entry.index)).or_insert((entry.term, store));
                 if known.0 != entry.term {
-                    let (index, term) = (entry.index, entry.term);
+                    let index = entry.index;
+                    let term = entry.term;
                     self.fail(format!(
                         "{group}: entry {index} was committed with term and at {known:?}, and with {term} at {store}"
                     ));

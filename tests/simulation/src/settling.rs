@@ -123,7 +123,8 @@ impl World {
     fn drain_right(&mut self) {
         let Some(map) = self.map() else { return };
         for machine in 0..self.clocks.len() {
-            let (host, drained) = (format!("host{machine}"), self.drained.contains(&machine));
+            let host = format!("host{machine}");
+            let drained = self.drained.contains(&machine);
             if map.stores.iter().any(|store| store.host == host && store.draining != drained) {
                 self.operator(pb::registry_request::Op::DrainHost(pb::DrainHost { host, undo: !drained }));
             }

@@ -505,7 +505,9 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let answers = answers
             .map(|answer| (answer.proposal.and_then(|proposal| waiting.remove(&proposal)), answer))
             .collect();
-        let (confirmed, lost, roles) = (turn.confirmed, turn.lost, turn.roles);
+        let confirmed = turn.confirmed;
+        let lost = turn.lost;
+        let roles = turn.roles;
         Ok(Turned { answers, dropped, confirmed, lost, roles })
     }
 

@@ -121,7 +121,8 @@ fn run_seeds(options: &Options, seeds: &[u64]) -> Vec<Report> {
         Ok(report) => reports.lock().unwrap().push(report),
         Err(failure) => failures.lock().unwrap().push(failure),
     });
-    let (reports, mut totals) = (reports.into_inner().unwrap(), Totals::default());
+    let reports = reports.into_inner().unwrap();
+    let mut totals = Totals::default();
     reports.iter().for_each(|report| totals.add(report));
     println!("{totals}");
     let failures = failures.into_inner().unwrap();

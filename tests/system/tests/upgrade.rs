@@ -168,7 +168,8 @@ impl Upgrade {
 
     /// Waits until clients of both versions have done more.
     fn goes_on(&self) {
-        let (answers, rounds) = (self.load.acknowledged(), self.old_clients.rounds());
+        let answers = self.load.acknowledged();
+        let rounds = self.old_clients.rounds();
         until("work of clients of both versions", 2 * TOO_LONG, || {
             let is_more =
                 self.load.acknowledged() > answers + 50 && self.old_clients.rounds() > rounds + OLD_CLIENTS;

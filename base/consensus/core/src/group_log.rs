@@ -54,7 +54,9 @@ impl<L: LogStore> GroupLog<L> {
     ) -> Self {
         // Entries that the snapshot covers count as truncated, even if the store still has them.
         let last = state.last.max(before.0);
-        let (conf, cache, snapshot_asked) = (membership.to_conf(), VecDeque::new(), Cell::new(false));
+        let conf = membership.to_conf();
+        let cache = VecDeque::new();
+        let snapshot_asked = Cell::new(false);
         let failure = RefCell::new(None);
         GroupLog {
             group,

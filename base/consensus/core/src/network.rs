@@ -93,7 +93,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 self.serve()?;
             }
             PeerMessage::Piece { index, term, offset, total, bytes } => {
-                let (snapshots, peers) = (&mut self.snapshots, (&mut self.peers, self.ticks));
+                let snapshots = &mut self.snapshots;
+                let peers = (&mut self.peers, self.ticks);
                 let piece = (offset, total, &bytes);
                 let taken = self.transfers.piece(id, from, (index, term), piece, snapshots, peers);
                 if let Err(error) = taken {
@@ -227,7 +228,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     }
 
     fn tick_one(&mut self, id: GroupId, may_lead: bool) -> Result<(), StorageError> {
-        let (me, may_have_promised) = (self.options.store, self.may_have_promised());
+        let me = self.options.store;
+        let may_have_promised = self.may_have_promised();
         // It could not serve before it has applied its log, and another replica may be further.
         let may_lead = may_lead && !self.jobs.is_behind(id) && !self.is_starting(id);
         let Some(replica) = self.replicas.get_mut(&id) else {

@@ -146,7 +146,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             }
         };
         log_state.hard.commit = log_state.hard.commit.max(applied.index);
-        let (log_bytes, floor) = (self.estimate(id, before.0 + 1, log_state.last)?, log_state.floor);
+        let log_bytes = self.estimate(id, before.0 + 1, log_state.last)?;
+        let floor = log_state.floor;
         let last_term = match log_state.last {
             last if last > before.0 => {
                 self.log.entries(id, last, last + 1, u64::MAX)?.first().map(|e| e.term)
@@ -177,7 +178,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     fn estimate(&self, id: GroupId, first: u64, last: u64) -> Result<u64, StorageError> {
         let count = (last + 1).saturating_sub(first);
         let stride = count.div_ceil(SAMPLES).max(1);
-        let (mut bytes, mut samples) = (0, 0);
+        let mut bytes = 0;
+        let mut samples = 0;
         for n in 0..count / stride {
             // The offset changes, so that the samples of entries of alternating kinds are not all of one
             // kind.
@@ -333,7 +335,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         hard: HardState,
         floor: (u64, u64),
     ) -> Result<(), StorageError> {
-        let (entries, change) = (Vec::new(), Some(LogChange::Remove { floor }));
+        let entries = Vec::new();
+        let change = Some(LogChange::Remove { floor });
         self.log.write(vec![LogWrite { group: id, hard: Some(hard), entries, change }])?;
         self.discard(id);
         self.snapshots.remove(id)

@@ -181,7 +181,8 @@ impl Peers {
             .collect();
         offsets.push(0);
         offsets.sort_unstable();
-        let (low, high) = (offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]);
+        let low = offsets[(offsets.len() - 1) / 2];
+        let high = offsets[offsets.len() / 2];
         // When two clocks disagree, it is unknown which is wrong, so the smaller offset counts.
         let median = if low.unsigned_abs() <= high.unsigned_abs() { low } else { high };
         median.saturating_neg()

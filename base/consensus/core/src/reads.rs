@@ -97,7 +97,8 @@ impl<R> Reads<R> {
         reads: Vec<(Waiting<R>, Vec<GroupId>)>,
         store: &mut impl Readable<R>,
     ) -> Vec<Ended<R>> {
-        let (mut ready, mut ended) = (Vec::new(), Vec::new());
+        let mut ready = Vec::new();
+        let mut ended = Vec::new();
         for (waiting, groups) in reads {
             ready.extend(self.confirm(waiting, groups, store, &mut ended));
         }
@@ -244,7 +245,8 @@ mod tests {
 
     #[test]
     fn a_read_runs_until_all_that_it_saw_is_confirmed() {
-        let (mut reads, mut store) = (Reads::default(), store(&[1, 2]));
+        let mut reads = Reads::default();
+        let mut store = store(&[1, 2]);
         assert!(
             reads
                 .go_on(read(&[1, 2]), vec![GroupId(1)], &mut store)
@@ -263,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_read_ends_when_another_store_leads() {
-        let (mut reads, mut store) = (Reads::default(), store(&[2]));
+        let mut reads = Reads::default();
+        let mut store = store(&[2]);
         let ended = reads.go_on(read(&[1]), vec![GroupId(1)], &mut store).unwrap();
         assert_eq!((ended.result, ended.read.runs), (Err(Unconfirmed::NotLeader(GroupId(1))), 0));
         assert!(reads.go_on(read(&[2]), vec![GroupId(2)], &mut store).is_none());

@@ -191,7 +191,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
     /// Whether the others can do without this replica, which was removed: another one leads, or a quorum of
     /// them knows of the removal. Before that, they might be unable to elect a leader without its vote.
     pub(crate) fn is_known_to_be_gone(&self) -> bool {
-        let (members, raft) = (self.membership(), &self.node.raft);
+        let members = self.membership();
+        let raft = &self.node.raft;
         let knows = |voter: &&StoreId| {
             raft.prs().get(voter.0).is_some_and(|progress| progress.committed_index >= members.index)
         };
@@ -378,7 +379,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     /// Whether this follower will sleep once it has applied what is committed. Its leader sends no heartbeats meanwhile.
     pub(crate) fn is_falling_asleep(&self) -> bool {
-        let (raft, last) = (&self.node.raft, self.last_index());
+        let raft = &self.node.raft;
+        let last = self.last_index();
         self.sleep_offer.is_some_and(|(term, index, _)| (term, index) == (raft.term, last))
             && raft.state == StateRole::Follower
             && raft.raft_log.committed == last
@@ -490,7 +492,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     /// Whether a store has nearly all of the log, and certainly the latest change of the members.
     pub(crate) fn is_caught_up(&self, store: StoreId) -> bool {
-        let (last, member_since) = (self.last_index(), self.membership().index);
+        let last = self.last_index();
+        let member_since = self.membership().index;
         self.node.raft.prs().get(store.0).is_some_and(|progress| {
             progress.matched > 0
                 && progress.matched + CAUGHT_UP_ENTRIES >= last
@@ -523,8 +526,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
     /// were decided without it.
     pub(crate) fn may_be_added_after(&self, known: u64) -> bool {
         let log = &self.node.raft.raft_log;
-        let (mut from, end) =
-            ((self.applied.index.max(known) + 1).max(log.first_index()), log.last_index() + 1);
+        let mut from = (self.applied.index.max(known) + 1).max(log.first_index());
+        let end = log.last_index() + 1;
         while from < end {
             let context = raft::GetEntriesContext::empty(false);
             match log.slice(from, end, SCANNED_BYTES, context) {

@@ -58,7 +58,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             let cut = taken.and_then(|meta| self.cut_log(id, meta));
             self.tolerate(id, cut)?;
         }
-        let (transfers, restoring) = (&self.transfers, &self.restoring);
+        let transfers = &self.transfers;
+        let restoring = &self.restoring;
         self.outgrown.retain(|id| !transfers.is_fetching(id) && !restoring.contains_key(&id));
         while let Some(id) = self.next_to_take() {
             let begun = self.begin_snapshot(id);

@@ -114,7 +114,8 @@ impl Freeing {
         if needs.is_taking_snapshots {
             return None;
         }
-        let (rows, now) = (needs.snapshot_bytes + needs.log_bytes, Some(needs.truncations));
+        let rows = needs.snapshot_bytes + needs.log_bytes;
+        let now = Some(needs.truncations);
         let least = *self.least_free.insert(self.least_free.unwrap_or(u64::MAX).min(disk.free));
         let held = if disk.is_full(false) { 0 } else { disk.ballast() };
         self.rebuilt_with.take_if(|_| !disk.is_tight());

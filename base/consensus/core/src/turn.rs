@@ -129,7 +129,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     /// Collects what raft wants to send, write and apply.
     fn take_readies(&mut self, dirty: BTreeSet<GroupId>) -> Result<BegunTurn, GroupError> {
-        let (mut writes, mut readies, mut committed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut readies = Vec::new();
+        let mut committed = Vec::new();
         let mut members_change = false;
         let share = APPLY_BYTES_PER_TURN / dirty.len().max(1) as u64;
         for &id in &dirty {

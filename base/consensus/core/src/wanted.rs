@@ -115,7 +115,8 @@ pub(crate) fn next_step(
     surplus.sort_by_key(|&store| fit(store));
     for &store in &surplus {
         let left = membership.voters.iter().filter(|&&voter| voter != store);
-        let (count, fit_count) = (left.clone().count(), left.filter(|&&voter| fit(voter)).count());
+        let count = left.clone().count();
+        let fit_count = left.filter(|&&voter| fit(voter)).count();
         if fit_count > count / 2 {
             return LeaderAction::Change(Change::Remove(store));
         }

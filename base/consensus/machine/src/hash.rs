@@ -40,7 +40,8 @@ fn row(key: &[u8], value: &[u8]) -> u128 {
         parts.iter().for_each(|part| hasher.update(part));
         return hasher.digest128();
     }
-    let (mut joined, mut length) = ([0; SHORT_BYTES], 0);
+    let mut joined = [0; SHORT_BYTES];
+    let mut length = 0;
     for part in parts {
         joined[length..length + part.len()].copy_from_slice(part);
         length += part.len();

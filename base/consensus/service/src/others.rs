@@ -43,7 +43,8 @@ pub(crate) async fn have_it(
     secret: &Secret,
     cluster: Option<ClusterId>,
 ) -> Result<(), String> {
-    let (deadline, stop) = (Instant::now() + ASK_MAX, CancellationToken::new());
+    let deadline = Instant::now() + ASK_MAX;
+    let stop = CancellationToken::new();
     let joining = Registry::join(shuckle, Some(secret.clone()), cluster, &stop);
     let registry = match tokio::time::timeout_at(deadline, joining).await {
         Ok(joined) => joined.map_err(|error| error.to_string())?,
@@ -88,7 +89,8 @@ fn judge(store: StoreId, first: &pb::ClusterMapReply, map: &pb::ClusterMapReply)
         info.alive && info.last_seen != 0 && heard_stores.get(&info.id) != Some(&info.last_seen)
     };
     let there: BTreeSet<u64> = map.stores.iter().filter(is_there).map(|info| info.id).collect();
-    let (mut waiting, mut missing) = (Vec::new(), BTreeSet::new());
+    let mut waiting = Vec::new();
+    let mut missing = BTreeSet::new();
     for place in &map.groups {
         // Members change, and the leader reports the current ones. Until it does, the wanted and the
         // founding ones count.

@@ -101,7 +101,8 @@ impl Quorum {
                 return None;
             }
             let hosts: Vec<String> = missing.iter().map(|&store| host(&map, store)).collect();
-            let (count, hosts) = (voters.len(), hosts.join(", "));
+            let count = voters.len();
+            let hosts = hosts.join(", ");
             Some(format!("no quorum: {answering} of {count} replicas answer; missing hosts {hosts}"))
         })
     }

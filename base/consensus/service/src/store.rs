@@ -367,7 +367,8 @@ impl Store {
         let status = self.handle.status().await;
         let weight = |group: GroupId| reported.weights.get(&group).copied().unwrap_or(0);
         let led = status.into_iter().filter(|status| status.leader).map(|status| {
-            let (weight, spans) = (weight(status.group), reported.spans.remove(&status.group));
+            let weight = weight(status.group);
+            let spans = reported.spans.remove(&status.group);
             let (requests, busiest_directory) = self.loads.report(status.group);
             let disks_hash = reported.disks_hash;
             pb::LedGroup { spans, disks_hash, requests, busiest_directory, ..led(status, weight) }

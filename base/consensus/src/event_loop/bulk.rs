@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn a_write_that_is_repeated_in_vain_finds_the_store_stuck() {
         let began = Instant::now();
-        let (mut bulk, mut now) = (Bulk::new(2, began), began);
+        let mut bulk = Bulk::new(2, began);
+        let mut now = began;
         while now < began + STUCK_AFTER {
             assert!(!bulk.is_stuck(now));
             bulk.push(GroupId(1), 7, now).unwrap();

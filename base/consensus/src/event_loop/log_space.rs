@@ -147,7 +147,8 @@ impl LogSpace {
                 None => {}
             }
         }
-        let (written, truncations) = (replicas.log().written_bytes(), replicas.truncations());
+        let written = replicas.log().written_bytes();
+        let truncations = replicas.truncations();
         let (since, cut) = self.shortened_at.unwrap_or_default();
         let cutting = truncations < cut && written - since < WAIT_FOR_CUTS * limit;
         let soon = self.shortened_at.is_none() && self.started.elapsed() >= SHORTEN_AFTER;

@@ -40,7 +40,8 @@ impl Readable<Box<dyn Reading>> for Groups<'_> {
         if readings.len() < CROWD || self.replicas.groups().nth(1).is_none() {
             return readings.into_iter().map(|reading| self.run(reading)).collect();
         }
-        let (tables, shared) = (Tables::of(self.replicas), self.shared);
+        let tables = Tables::of(self.replicas);
+        let shared = self.shared;
         crew::share(readings, |reading| run(reading, &tables, shared))
     }
 }

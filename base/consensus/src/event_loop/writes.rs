@@ -45,7 +45,8 @@ impl EventLoop {
             let led = || (self.replicas.view(write.group), Vec::new());
             groups.entry(write.group).or_insert_with(led).1.push(write);
         }
-        let (clock, has_room) = (&self.shared.clock, self.has_room());
+        let clock = &self.shared.clock;
+        let has_room = self.has_room();
         let prepared = crew::map(groups.into_values().collect(), operations, |(view, writes)| {
             writes
                 .into_iter()

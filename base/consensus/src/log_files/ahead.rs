@@ -24,14 +24,17 @@ impl LogFiles {
     /// Takes entries out of `writes` and writes them without a sync. Returns the number of bytes written.
     pub(super) fn write_ahead(&self, writes: &mut [LogWrite]) -> Result<u64, StorageError> {
         let mut left: usize = writes.iter().map(entry_bytes).sum();
-        let (mut record, mut record_bytes) = (LogBatch::default(), 0);
-        let (mut seen, mut written) = (BTreeSet::new(), 0);
+        let mut record = LogBatch::default();
+        let mut record_bytes = 0;
+        let mut seen = BTreeSet::new();
+        let mut written = 0;
         let mut append = |record: &mut LogBatch| {
             written += self.engine.write(record, false).map_err(|error| self.write_failed(error))? as u64;
             Ok::<_, StorageError>(())
         };
         for write in writes {
-            let (region, bytes) = (region(write.group), entry_bytes(write));
+            let region = region(write.group);
+            let bytes = entry_bytes(write);
             if left <= SHARED_BYTES_MAX || left == bytes {
                 break;
             }
@@ -128,7 +131,9 @@ mod tests {
         };
         let log = open(directory.path());
         log.write(groups.map(|group| founded(group, entry(1, 1))).to_vec()).unwrap();
-        let (before, begin, old_mark) = (stored(&log), written_bytes(&path), fs::read(&mark).unwrap());
+        let before = stored(&log);
+        let begin = written_bytes(&path);
+        let old_mark = fs::read(&mark).unwrap();
         log.write(vec![
             LogWrite { hard: Some(HardState { commit: 2, ..hard(7) }), ..write(appends, entry(2, 7)) },
             LogWrite { hard: Some(hard(8)), ..write(elected, entry(2, 8)) },
@@ -138,9 +143,11 @@ mod tests {
             write(appends_too, entry(2, 7)),
         ])
         .unwrap();
-        let (after, end) = (stored(&log), written_bytes(&path));
+        let after = stored(&log);
+        let end = written_bytes(&path);
         drop(log);
-        let (whole, mut kept) = (fs::read(&path).unwrap(), BTreeSet::new());
+        let whole = fs::read(&path).unwrap();
+        let mut kept = BTreeSet::new();
         for at in (begin + 8..end).step_by(2500) {
             fs::write(&path, flipped(&whole, at)).unwrap();
             fs::write(&mark, &old_mark).unwrap();

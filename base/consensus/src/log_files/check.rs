@@ -68,7 +68,8 @@ impl Torn {
 /// after that.
 pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<(End, Option<Torn>), ConsensusError> {
     let log = &directory.join("log");
-    let (mut end, mut torn) = (End::default(), None);
+    let mut end = End::default();
+    let mut torn = None;
     for kind in [MOVED, APPENDED] {
         let files = files(log, kind)?;
         let newest = files.last().map(|(number, _)| *number);
@@ -112,7 +113,8 @@ pub(crate) fn verify(directory: &Path, stale: &[PathBuf]) -> Result<(End, Option
 pub(crate) fn moved(log: &Path, before: (u64, u64)) -> io::Result<(u64, u64)> {
     let files = files(log, MOVED).map_err(|error| io::Error::other(error.to_string()))?;
     let Some((number, path)) = files.last() else { return Ok((0, 0)) };
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut bytes = Vec::new();
     file.by_ref().take(Header::BYTES_MAX).read_to_end(&mut bytes)?;
     let Some(header) = Header::of(&bytes, *number) else { return Ok((*number, 0)) };
     let from = if *number == before.0 { before.1 } else { 0 }.max(header.bytes as u64);

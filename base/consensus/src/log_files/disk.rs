@@ -149,7 +149,8 @@ mod tests {
             }
             engine.purge_expired_files().unwrap();
         };
-        let (first, aside) = (log.join("0000000000000001.raftlog"), directory.path().join("aside"));
+        let first = log.join("0000000000000001.raftlog");
+        let aside = directory.path().join("aside");
         // A folder cannot be removed like a file.
         fs::rename(&first, &aside).unwrap();
         fs::create_dir(&first).unwrap();

@@ -15,7 +15,8 @@ pub(super) fn entries(
     high: u64,
     max_bytes: u64,
 ) -> Result<Vec<Entry>, StorageError> {
-    let (mut entries, mut bytes_left) = (Vec::new(), max_bytes);
+    let mut entries = Vec::new();
+    let mut bytes_left = max_bytes;
     let mut next = low;
     while next < high {
         let count = if entries.is_empty() { 1 } else { crew::threads() };
@@ -54,7 +55,8 @@ mod tests {
             let length = if index.is_multiple_of(100) { 5000 } else { 10 };
             Entry { index, term: 1, data: vec![1; length].into(), ..Entry::default() }
         };
-        let (log, group) = (MemoryLog::default(), GroupId(1));
+        let log = MemoryLog::default();
+        let group = GroupId(1);
         let all = (1..=1000).map(entry).collect::<Vec<_>>();
         log.write(vec![LogWrite { group, hard: None, entries: all.clone(), change: None }]).unwrap();
         for (low, high, max_bytes, last) in [

@@ -84,7 +84,8 @@ fn record(bytes: &[u8], header: Header) -> Option<(usize, Option<u64>)> {
     if items_at < RECORD_HEADER_BYTES || items_at > length || length > bytes.len() {
         return None;
     }
-    let (entries, items) = (&bytes[RECORD_HEADER_BYTES..items_at], &bytes[items_at..length]);
+    let entries = &bytes[RECORD_HEADER_BYTES..items_at];
+    let items = &bytes[items_at..length];
     if !entries.is_empty() {
         checked(entries, 0)?;
     }

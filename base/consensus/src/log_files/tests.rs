@@ -196,8 +196,10 @@ fn acknowledged_records_that_are_damaged_or_gone_are_noticed_and_torn_ones_are_n
         }
     }
     let path = directory.path().join("log/0000000000000001.raftlog");
-    let (marks, lock) = (directory.path().join("log.written"), directory.path().join("log/LOCK"));
-    let (good, written) = (fs::read(&path).unwrap(), fs::read(&marks).unwrap());
+    let marks = directory.path().join("log.written");
+    let lock = directory.path().join("log/LOCK");
+    let good = fs::read(&path).unwrap();
+    let written = fs::read(&marks).unwrap();
     let put = |bytes: &[u8]| {
         fs::write(&path, bytes).unwrap();
         fs::write(&marks, &written).unwrap();
@@ -296,7 +298,8 @@ fn a_missing_file_is_noticed() {
 /// A log as earlier versions wrote it, in small files: raft-engine keeps old files for reuse. The process was
 /// killed after `rounds` purges.
 fn log_with_gaps(rounds: u64) -> tempfile::TempDir {
-    let (directory, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let killed = tempfile::tempdir().unwrap();
     let config = Config {
         dir: directory.path().join("log").to_str().unwrap().to_owned(),
         target_file_size: ReadableSize(1 << 16),
@@ -304,7 +307,8 @@ fn log_with_gaps(rounds: u64) -> tempfile::TempDir {
         ..Config::default()
     };
     let engine = Engine::open(config).unwrap();
-    let (busy, slow) = (region(GroupId(1)), region(GroupId(2)));
+    let busy = region(GroupId(1));
+    let slow = region(GroupId(2));
     let data = noise(1 << 13);
     let mut index = 0;
     for round in 0..rounds {
@@ -439,7 +443,9 @@ fn a_sync_that_fails_is_remembered_for_the_next_start() {
 #[test]
 fn all_that_is_not_needed_can_be_given_back() {
     let directory = tempfile::tempdir().unwrap();
-    let (slow, busy, data) = (GroupId(1), GroupId(2), noise(16 << 20));
+    let slow = GroupId(1);
+    let busy = GroupId(2);
+    let data = noise(16 << 20);
     open(directory.path()).write(vec![founded(slow, vec![]), founded(busy, vec![])]).unwrap();
     for round in 0..3 {
         let log = open(directory.path());
@@ -464,7 +470,8 @@ fn entries_are_read_while_they_are_moved() {
     const ENTRIES: u64 = 1000;
     let directory = tempfile::tempdir().unwrap();
     let log = open(directory.path());
-    let (slow, busy) = (GroupId(1), GroupId(2));
+    let slow = GroupId(1);
+    let busy = GroupId(2);
     log.write(vec![founded(slow, vec![]), founded(busy, vec![])]).unwrap();
     for index in 1..=ENTRIES {
         log.write(vec![write(slow, vec![entry(index, 1, b"slow")])]).unwrap();

@@ -43,7 +43,8 @@ struct Cached {
 
 impl Cache {
     pub(super) fn new(budget: usize) -> Arc<Cache> {
-        let (used, next_group) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let used = AtomicUsize::new(0);
+        let next_group = AtomicUsize::new(0);
         Arc::new(Cache { budget, used, groups: RwLock::default(), next_group })
     }
 
@@ -151,7 +152,8 @@ mod tests {
     fn a_scan_of_one_group_leaves_what_another_uses() {
         let budget = 1000 * leaf(0).memory();
         let cache = Cache::new(budget);
-        let (busy, scanned) = (cache.add_group(), cache.add_group());
+        let busy = cache.add_group();
+        let scanned = cache.add_group();
         (0..100).for_each(|number| busy.insert(&leaf(number)));
         for number in 0..20_000 {
             scanned.insert(&leaf(number));

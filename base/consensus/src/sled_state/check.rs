@@ -54,7 +54,8 @@ fn compare(
         let _ = fadvise(&file, 0, None, Advice::WillNeed);
         stored.files.write().0.insert(number, file);
     }
-    let (mut hash, mut page_bytes) = (StateHash::default(), 0);
+    let mut hash = StateHash::default();
+    let mut page_bytes = 0;
     let mut next = Some(Bytes::new());
     while let Some(lower) = next {
         stored.common.goes_on()?;

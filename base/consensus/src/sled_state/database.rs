@@ -129,7 +129,8 @@ impl Database {
         ready.and_then(|()| make_ready(&path)).map_err(|error| self.failed(error))?;
         wait_for_the_last(&path.join("db"));
         let open = || {
-            let (sled, mut bytes) = (self.open_sled(&path)?, 0);
+            let sled = self.open_sled(&path)?;
+            let mut bytes = 0;
             for entry in sled.iter() {
                 let (key, value) = entry.map_err(|error| self.failed(error))?;
                 bytes += entry_bytes(&key, Some(&value));
@@ -184,8 +185,9 @@ impl Database {
             return;
         }
         looked.at = Instant::now();
-        let (needed, length, disk) =
-            (self.entry_bytes.load(Relaxed), self.length(), self.common.space.look());
+        let needed = self.entry_bytes.load(Relaxed);
+        let length = self.length();
+        let disk = self.common.space.look();
         let least = if is_tight || disk.is_tight() { TIGHT_FILE_BYTES_MIN } else { FILE_BYTES_MIN };
         let is_long = length > least.max(STATE_FACTOR * needed);
         let beats_last_copy = length > 2 * looked.length || needed < looked.entry_bytes / 2;

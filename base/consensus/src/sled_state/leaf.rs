@@ -45,7 +45,8 @@ impl Rows {
 
     /// `None` if the bytes are not whole rows.
     pub(super) fn parse(bytes: Vec<u8>) -> Option<Rows> {
-        let (mut starts, mut at) = (Vec::new(), 0);
+        let mut starts = Vec::new();
+        let mut at = 0;
         while at < bytes.len() {
             let (key, value) = row_at(&bytes, at)?;
             starts.push(u32::try_from(at).ok()?);
@@ -171,7 +172,8 @@ pub(super) fn merge<'a>(
     below: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     changes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
 ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-    let (mut below, mut changes) = (below.peekable(), changes.peekable());
+    let mut below = below.peekable();
+    let mut changes = changes.peekable();
     std::iter::from_fn(move || {
         loop {
             let Some(&(key, value)) = changes.peek() else { return below.next() };

@@ -108,7 +108,8 @@ impl Stored {
 
     /// What sled has of the leaf that a key is in. The caller has locked `files`, or is the writer.
     pub(super) fn layout(&self, key: &[u8]) -> Result<Layout, StorageError> {
-        let (leaves, at) = (self.key(Kind::Leaf, &[]), self.key(Kind::Leaf, key));
+        let leaves = self.key(Kind::Leaf, &[]);
+        let at = self.key(Kind::Leaf, key);
         let loose = self.key(Kind::Loose, &[]);
         let bound = |key: &IVec| Bytes::from(unescaped(&key[PREFIX_BYTES..]));
         let (first, bounds, loose) = self.database.read(|tree| {
@@ -212,7 +213,8 @@ impl Table for Stored {
     }
 
     fn page(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, TableError> {
-        let (mut rows, mut leaves) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut leaves = 0;
         let mut next: Option<Bytes> = None;
         loop {
             let from = next.as_deref().unwrap_or(from);

@@ -59,8 +59,10 @@ fn write_all(state: &mut SledState) {
 /// A run of keys or scattered ones, mostly stored or mostly deleted, with values of any length.
 pub(super) fn random_changes(chance: &mut ChaCha8Rng) -> Vec<(String, Option<Vec<u8>>)> {
     const KEYS: u32 = 5000;
-    let (first, count) = (chance.random_range(0..KEYS), [1, 3, 20, 600][chance.random_range(0..4)]);
-    let (is_run, deleted) = (chance.random_bool(0.5), [0.0, 0.2, 1.0][chance.random_range(0..3)]);
+    let first = chance.random_range(0..KEYS);
+    let count = [1, 3, 20, 600][chance.random_range(0..4)];
+    let is_run = chance.random_bool(0.5);
+    let deleted = [0.0, 0.2, 1.0][chance.random_range(0..3)];
     let change = |n: u32| {
         let key = if is_run { first + n } else { chance.random_range(0..KEYS) };
         let length = if chance.random_bool(0.002) { 30_000 } else { chance.random_range(0..300) };
@@ -74,7 +76,8 @@ pub(super) fn random_changes(chance: &mut ChaCha8Rng) -> Vec<(String, Option<Vec
 #[track_caller]
 fn compare(view: &View, model: &MemoryTable, chance: &mut ChaCha8Rng) {
     let mut key = || format!("{:05}", chance.random_range(0..5600)).into_bytes();
-    let (from, to) = (key(), key());
+    let from = key();
+    let to = key();
     assert_eq!(view.get(&from).unwrap(), model.get(&from).unwrap());
     for (to, limit) in [(&to[..], 1), (&to, 300), (&[], 20)] {
         assert!(view.page(&from, to, limit).unwrap() == model.page(&from, to, limit).unwrap());
@@ -87,7 +90,8 @@ fn every_view_keeps_its_rows_whatever_is_written() {
     println!("seed {seed}");
     let mut chance = ChaCha8Rng::seed_from_u64(seed);
     let directory = tempfile::tempdir().unwrap();
-    let (mut state, mut model) = (open(directory.path(), [GROUP].into_iter()), MemoryTable::default());
+    let mut state = open(directory.path(), [GROUP].into_iter());
+    let mut model = MemoryTable::default();
     let mut kept: BTreeMap<u32, (View, MemoryTable)> = BTreeMap::new();
     for _ in 0..1500 {
         model.apply(change(&mut state, GROUP, random_changes(&mut chance)));

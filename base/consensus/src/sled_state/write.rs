@@ -77,7 +77,8 @@ impl<'a> Plan<'a> {
         rest: &mut Peekable<impl Iterator<Item = RowChange<'c>>>,
     ) -> Result<(), StorageError> {
         let stored = self.stored;
-        let (mut rows, mut replaced) = (Rows::default(), Vec::new());
+        let mut rows = Rows::default();
+        let mut replaced = Vec::new();
         loop {
             let changes = own.iter().map(|&(key, value)| (key, value));
             merge(leaf.rows.iter(), changes).for_each(|(key, value)| rows.push(key, value));
@@ -186,7 +187,8 @@ impl Head {
     }
 
     fn write(&self, stored: &Stored) -> Result<(), StorageError> {
-        let (applied, mut unfinished) = (self.applied.to_bytes(), Rows::default());
+        let applied = self.applied.to_bytes();
+        let mut unfinished = Rows::default();
         for change in &self.unfinished {
             unfinished.push(&change.key, &tagged(change.value.as_deref()));
         }

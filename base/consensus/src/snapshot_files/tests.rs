@@ -27,7 +27,8 @@ fn meta(index: u64, rows: &[Row]) -> SnapshotMeta {
 }
 
 fn try_take(files: &SnapshotFiles, index: u64, rows: &[Row]) -> Result<SnapshotMeta, StorageError> {
-    let (meta, mut writer) = (meta(index, rows), files.writer(GROUP, 0)?);
+    let meta = meta(index, rows);
+    let mut writer = files.writer(GROUP, 0)?;
     rows.chunks(200).try_for_each(|page| writer.add(page))?;
     writer.end(&meta)?;
     writer.put_in_place(&meta).map(|()| meta)
@@ -45,7 +46,8 @@ fn taking(group: u16, rows: Vec<Row>) -> Taking {
 }
 
 fn try_read(files: &SnapshotFiles) -> Result<Vec<Row>, StorageError> {
-    let (mut read, mut at) = (Vec::new(), 0);
+    let mut read = Vec::new();
+    let mut at = 0;
     loop {
         let (rows, next) = files.page(GROUP, at)?;
         read.extend(rows);
@@ -151,7 +153,8 @@ fn any_flipped_or_missing_byte_is_noticed() {
     let mut files = open(directory.path());
     let at = (1, 2);
     take(&mut files, 1, &rows(5));
-    let (path, incoming) = (files.path(GROUP), files.incoming_path(GROUP, at));
+    let path = files.path(GROUP);
+    let incoming = files.incoming_path(GROUP, at);
     let good = fs::read(&path).unwrap();
     let whole = |files: &SnapshotFiles| files.latest(GROUP).and_then(|_| try_read(files));
     whole(&files).unwrap();
@@ -194,7 +197,8 @@ fn other_versions_are_refused_in_one_line() {
 
 #[test]
 fn pieces_make_the_same_snapshot_elsewhere_also_across_a_restart() {
-    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let here = tempfile::tempdir().unwrap();
+    let there = tempfile::tempdir().unwrap();
     let mut from = open(here.path());
     let mut to = open(there.path());
     let rows = rows(3000);

@@ -124,9 +124,12 @@ impl Writing {
     }
 
     pub(super) fn begin(&mut self, taking: Taking, writer: SnapshotWriter) -> Result<(), StorageError> {
-        let (group, given_up) = (taking.group(), GivenUp::default());
+        let group = taking.group();
+        let given_up = GivenUp::default();
         self.forget(group);
-        let (reporter, wake, theirs) = (self.reporter.clone(), Arc::clone(&self.wake), Arc::clone(&given_up));
+        let reporter = self.reporter.clone();
+        let wake = Arc::clone(&self.wake);
+        let theirs = Arc::clone(&given_up);
         UPKEEP.run(move || {
             let write = std::panic::AssertUnwindSafe(|| write(taking, writer, &theirs));
             let panicked = |_| Err(StorageError::new("the worker of a snapshot has panicked"));

@@ -49,7 +49,8 @@ impl<M: Message + Default> Decoder for Frames<M> {
     fn decode(&mut self, from: &mut BytesMut) -> io::Result<Option<M>> {
         let Some(head) = from.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
         let mut head = &head[..];
-        let (length, crc) = (head.get_u32_le() as usize, head.get_u32_le());
+        let length = head.get_u32_le() as usize;
+        let crc = head.get_u32_le();
         if length > self.bytes_max {
             return Err(malformed("a frame that is too long"));
         }
@@ -85,8 +86,9 @@ mod tests {
         let mut sent = BytesMut::new();
         let messages = [farewell("one"), farewell(""), farewell(&"long".repeat(100))];
         messages.iter().for_each(|message| encode(message, &mut sent));
-        let (mut frames, mut buffer, mut got) =
-            (Frames::<pb::PeerFarewell>::new(500), BytesMut::new(), Vec::new());
+        let mut frames = Frames::<pb::PeerFarewell>::new(500);
+        let mut buffer = BytesMut::new();
+        let mut got = Vec::new();
         for byte in sent {
             buffer.put_u8(byte);
             got.extend(frames.decode(&mut buffer).unwrap());

@@ -140,7 +140,8 @@ impl PeerHandler {
         let mut refused = self.store.refused.lock();
         let why = refusal.0.clone();
         if refused.len() < REFUSED_MAX && refused.insert((greeting.from_store, why.clone())) {
-            let (host, from) = (self.store.shared.name, StoreId(greeting.from_store));
+            let host = self.store.shared.name;
+            let from = StoreId(greeting.from_store);
             tracing::warn!(host, %from, %why, "refused a peer");
         }
         Err(refusal)

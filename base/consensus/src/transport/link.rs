@@ -41,7 +41,8 @@ impl Waiting {
     /// Removes and returns as much of what waits as fits one batch.
     fn take(&mut self) -> Option<Taken> {
         let heartbeat = self.heartbeat?;
-        let (mut bytes, mut messages) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut messages = Vec::new();
         while let Some((_, message)) = self.messages.front() {
             let cost = peer_codec::cost(message);
             if bytes > 0 && bytes + cost > BATCH_BYTES_MAX {
@@ -253,7 +254,8 @@ mod tests {
         };
         let frames = frames::Frames::<pb::PeerBatch>::new(1 << 30);
         let mut frames = tokio_util::codec::FramedRead::new(read, frames);
-        let (mut messages, mut last) = (0, 0);
+        let mut messages = 0;
+        let mut last = 0;
         while messages < batches {
             let read = futures_util::StreamExt::next(&mut frames).await;
             let batch = read.expect("a frame").expect("a whole one");

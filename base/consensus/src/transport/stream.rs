@@ -45,7 +45,8 @@ pub(super) struct Intake {
 
 impl Intake {
     pub(super) fn new(shared: Arc<Shared>, from: StoreId, room: Arc<Semaphore>) -> Self {
-        let (own, peer) = (shared.labels.clone(), shared.labels.with_peer(label(from)));
+        let own = shared.labels.clone();
+        let peer = shared.labels.with_peer(label(from));
         Intake {
             shared,
             from,

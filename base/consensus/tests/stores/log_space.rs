@@ -75,7 +75,8 @@ async fn many_slow_groups_do_not_keep_the_log_long() {
     while led < GROUPS {
         led += u16::from(matches!(events.recv().await.unwrap(), Event::Role(_, Role::Leader { .. })));
     }
-    let (noise, mut longest) = (noise(usize::from(GROUPS) * COMMAND_BYTES), 0);
+    let noise = noise(usize::from(GROUPS) * COMMAND_BYTES);
+    let mut longest = 0;
     let groups: Vec<u16> = (0..GROUPS).collect();
     for _ in 0..ROUNDS {
         for groups in groups.chunks(WRITERS) {

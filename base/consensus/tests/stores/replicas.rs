@@ -47,7 +47,8 @@ async fn brief_reads_are_confirmed_at_once() {
     let mut cluster = Cluster::start(3).await;
     cluster.lead_from(GROUP, 0).await;
     cluster.write(GROUP, 1, b"a").await;
-    let (handle, mut late) = (cluster.store(0).handle(), 0);
+    let handle = cluster.store(0).handle();
+    let mut late = 0;
     for _ in 0..READS {
         // A read on the consensus thread shows what this machine needs for a confirmation just now.
         let began = Instant::now();

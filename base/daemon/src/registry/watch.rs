@@ -69,7 +69,8 @@ async fn watch_map(
     let mut complaints = Complaints::default();
     let mut heard = false;
     // A cluster that starts changes quickly, so ask again soon after a change, and less often when nothing changes.
-    let (began, mut pause) = (Instant::now(), EAGER);
+    let began = Instant::now();
+    let mut pause = EAGER;
     loop {
         let known = Arc::clone(&sender.borrow());
         let op = pb::ClusterMap {

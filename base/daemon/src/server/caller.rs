@@ -185,8 +185,11 @@ impl Connection {
         guest: Arc<Guest>,
     ) -> Connection {
         let permits = Arc::new(Semaphore::new(STRANGER_REQUESTS_MAX));
-        let (plain, peer, shown) = (OnceLock::new(), OnceLock::new(), Mutex::default());
-        let (places, stop) = (Arc::new(Semaphore::new(CALL_STREAMS_MAX)), CancellationToken::new());
+        let plain = OnceLock::new();
+        let peer = OnceLock::new();
+        let shown = Mutex::default();
+        let places = Arc::new(Semaphore::new(CALL_STREAMS_MAX));
+        let stop = CancellationToken::new();
         Connection {
             router,
             member,
@@ -446,7 +449,8 @@ mod tests {
             assert!(connection.refuse(&mut request).is_some(), "{mark}");
         }
         assert_eq!(role(Some(&pass(2, 9))), Some(Role::Reader));
-        let (of_removed_user, ended) = (pass(1, 9), pass(2, 1));
+        let of_removed_user = pass(1, 9);
+        let ended = pass(2, 1);
         for invalid in ["none", "", &of_removed_user, &ended] {
             assert_eq!(role(Some(invalid)), None, "{invalid}");
         }

@@ -92,7 +92,8 @@ impl Port {
         let origin = Origin { ends: None, is_local: true, is_exposed: false };
         let connection =
             Connection::new(self.router.clone(), self.member.clone(), origin, self.connections.enter(false));
-        let (connection, mut answering) = (connection.until(stop.clone()), JoinSet::new());
+        let connection = connection.until(stop.clone());
+        let mut answering = JoinSet::new();
         while let Some(Some((request, mut caller))) = stop.run_until_cancelled(calls.recv()).await {
             while answering.try_join_next().is_some() {}
             let answer = connection.call(request);
@@ -189,7 +190,8 @@ impl Port {
         }
         let mut protocols: Vec<&[u8]> = vec![&b"h2"[..], &b"http/1.1"[..]];
         protocols.extend(magic.as_ref().map(|magic| &magic[..]));
-        let (secret, cluster) = (member.secret.to_array(), member.cluster.get().copied());
+        let secret = member.secret.to_array();
+        let cluster = member.cluster.get().copied();
         let mut identity = Identity::new(&secret, cluster, &member.advertised, &protocols)?;
         if let Some(pages) = &self.pages {
             identity = identity.for_browsers(pages.certificate());
@@ -204,7 +206,8 @@ impl Port {
 
 /// What a connection begins with. The bytes stay unread.
 async fn protocol_of(stream: &TcpStream, magic: Option<[u8; MAGIC_BYTES]>) -> io::Result<Protocol> {
-    let (mut first, mut pause) = ([0; MAGIC_BYTES], MAGIC_PAUSE);
+    let mut first = [0; MAGIC_BYTES];
+    let mut pause = MAGIC_PAUSE;
     loop {
         let n = stream.peek(&mut first).await?;
         match (&first[..n], magic) {
@@ -322,7 +325,8 @@ mod tests {
     /// WI-3, WI-13.
     #[tokio::test]
     async fn a_call_from_this_process_needs_a_pass_too() {
-        let (secret, stop) = (Secret::from_bytes([3; 32]), CancellationToken::new());
+        let secret = Secret::from_bytes([3; 32]);
+        let stop = CancellationToken::new();
         secret.trust().close();
         let (calls, received) = tokio::sync::mpsc::unbounded_channel();
         let served = tokio::spawn(port(&secret).serve_inside(received, stop.clone()));
@@ -352,7 +356,8 @@ mod tests {
         };
         let (mut known, _served) = encrypted().await;
         // What usually ends the header is the end of these bodies.
-        let (short, long) = ("content-length: 2\r\n\r\n", "x".repeat(20_000));
+        let short = "content-length: 2\r\n\r\n";
+        let long = "x".repeat(20_000);
         let long = format!("content-length: 20002\r\n\r\n{long}");
         let length = "/eggs.v1.RegistryService/Length";
         let daemon = shows(&Pass::of_daemon().sign(&pass::key(&secret.to_array())));
@@ -434,7 +439,8 @@ mod tests {
         let (stream, _served) = from_afar(&port).await;
         let mut stream = secret.trust().encrypt(stream, b"http/1.1").await.unwrap();
         let ann = Pass { name: "ann".to_owned(), role: Role::Reader, number: 3, epoch: 9, ..Pass::default() };
-        let (good, forged) = (ann.sign(&pass::key(&secret.to_array())), ann.sign(&[0; 32]));
+        let good = ann.sign(&pass::key(&secret.to_array()));
+        let forged = ann.sign(&[0; 32]);
         assert!(ask_with(&mut stream, "/caller", &shows(&forged)).await.ends_with("Anybody"));
 
         // The connection stays, and its next request has a caller.

@@ -104,7 +104,8 @@ impl RegistryService for Fake {
 
 /// Waits until `counter` has grown by `count`.
 async fn grown(counter: &AtomicU32, count: u32) {
-    let (wanted, deadline) = (counter.load(Ordering::SeqCst) + count, Instant::now() + PATIENCE);
+    let wanted = counter.load(Ordering::SeqCst) + count;
+    let deadline = Instant::now() + PATIENCE;
     while counter.load(Ordering::SeqCst) < wanted {
         assert!(Instant::now() < deadline, "no more requests come");
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -248,7 +248,8 @@ async fn clients_that_stop_in_or_after_the_handshake_are_dropped() {
     half.write_all(&[0x16, 3, 1, 1, 0, 1]).await.unwrap();
     let whole = TcpStream::connect(running.address).await.unwrap();
     let mut whole = secret().trust().encrypt(whole, b"h2").await.unwrap();
-    let (mut first, mut second) = (Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut second = Vec::new();
     let ends = async { tokio::join!(half.read_to_end(&mut first), whole.read_to_end(&mut second)) };
     let _ = tokio::time::timeout(Duration::from_secs(25), ends).await.expect("both have ended");
     running.stop.cancel();
@@ -260,7 +261,8 @@ async fn stopping_lets_requests_finish_and_refuses_new_ones() {
     let (entered, mut waiting) = tokio::sync::mpsc::channel(1);
     let (go, gone) = tokio::sync::watch::channel(false);
     let slow = get(move || {
-        let (entered, mut gone) = (entered.clone(), gone.clone());
+        let entered = entered.clone();
+        let mut gone = gone.clone();
         async move {
             entered.send(()).await.unwrap();
             gone.wait_for(|gone| *gone).await.unwrap();

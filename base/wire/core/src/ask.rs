@@ -166,7 +166,8 @@ pub async fn ask_until_refused<T, L: Link, F: Future<Output = Outcome<T>>>(
     let mut asking = Asking::new(question);
     let mut attempts: Vec<(Arc<str>, Pin<Box<F>>)> = Vec::new();
     // The answer of the first replica of this round that refuses all requests, and whether all others do so, too.
-    let (mut refusal, mut all_refuse) = (None, true);
+    let mut refusal = None;
+    let mut all_refuse = true;
     loop {
         let now = link.now();
         if now >= asking.search.wake() {

@@ -287,7 +287,8 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn store(id: u64, kind: pb::StoreKind, address: &str, alive: bool) -> pb::StoreInfo {
-        let (kind, address) = (kind as i32, address.to_owned());
+        let kind = kind as i32;
+        let address = address.to_owned();
         pb::StoreInfo { id, kind, address, alive, ..pb::StoreInfo::default() }
     }
 
@@ -369,7 +370,8 @@ mod tests {
             voters: vec![1, 2, 3],
             ..pb::GroupPlace::default()
         };
-        let (seven, mut leaders) = (GroupId(7), leaders(vec![place]));
+        let seven = GroupId(7);
+        let mut leaders = leaders(vec![place]);
         let of = |leaders: &Leaders| leaders.leader(seven).map(ToString::to_string);
         assert_eq!(of(&leaders).as_deref(), Some("a:1"));
         leaders.answered(Target::Any(seven), &"b:1".into(), SECOND);

@@ -19,7 +19,8 @@ fn blocks_read_back_over_a_restart() {
         let block = store.read(*id).unwrap();
         assert_eq!(block.read_at(0, 0).unwrap(), Bytes::new());
         assert_eq!(block.read_at(block.size() - 1, 1).unwrap(), bytes[bytes.len() - 1..]);
-        let (from, to) = (bytes.len() / 3, bytes.len() - bytes.len() / 4);
+        let from = bytes.len() / 3;
+        let to = bytes.len() - bytes.len() / 4;
         assert_eq!(block.read_at(from as u32, (to - from) as u32).unwrap(), bytes[from..to]);
     }
     let used: u64 = all.iter().map(|(id, _)| place(&store, *id).extent().bytes()).sum();

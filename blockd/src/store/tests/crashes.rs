@@ -118,7 +118,9 @@ fn a_disk_copied_at_any_moment_holds_all_that_was_proved() {
     let erased = Mutex::new(HashSet::new());
     std::thread::scope(|scope| {
         let writer = |thread: u64| {
-            let (store, done, erased) = (&store, &done, &erased);
+            let store = &store;
+            let done = &done;
+            let erased = &erased;
             move || {
                 for n in 0..60 {
                     let id = block(thread * 1000 + n);

@@ -90,7 +90,8 @@ fn block(n: u64) -> BlockId {
 }
 
 fn admission(id: BlockId, bytes: &[u8]) -> WriteAdmission {
-    let (size, crc) = (bytes.len() as u32, crc32fast::hash(bytes));
+    let size = bytes.len() as u32;
+    let crc = crc32fast::hash(bytes);
     WriteAdmission {
         block: id,
         size,

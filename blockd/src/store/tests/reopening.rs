@@ -28,7 +28,8 @@ fn moved() -> (TempDir, Vec<(BlockId, Vec<u8>)>, Location) {
     write_all(&store, &all);
     let lay = place(&store, all[0].0);
     let known = journal(folder.path());
-    let (file, kept) = (segment_path(folder.path(), lay.segment), folder.path().join("kept"));
+    let file = segment_path(folder.path(), lay.segment);
+    let kept = folder.path().join("kept");
     fs::hard_link(&file, &kept).unwrap();
     assert!(store.compact(lay.segment, &|| false).unwrap());
     assert_ne!(place(&store, all[0].0), lay);

@@ -155,7 +155,8 @@ impl World {
 
     /// Looks at the file of the call. Returns the first change that the client has not seen, and the attributes before it.
     fn behind(&mut self, call: &Call<'_>, truth: &Attributes) -> Option<(Change, Attributes)> {
-        let (knobs, subject) = (self.knobs(call.client), (call.file, Part::File));
+        let knobs = self.knobs(call.client);
+        let subject = (call.file, Part::File);
         let ttl = if truth.is_directory() { knobs.directory_ttl } else { knobs.file_ttl };
         // A program that sees a new time of a directory may rely on a new listing.
         if self.look(call, &subject, ttl) && truth.is_directory() {

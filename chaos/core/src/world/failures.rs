@@ -32,7 +32,8 @@ pub enum Reach {
 impl World {
     /// The error that this call gets, if any.
     pub fn inject(&mut self, call: &Call<'_>) -> Option<Injected> {
-        let (preset, is_covered) = (self.preset(call), self.is_covered(call));
+        let preset = self.preset(call);
+        let is_covered = self.is_covered(call);
         let client = &mut self.clients[usize::from(call.client.0)];
         let knobs = &client.knobs;
         if !is_covered || (knobs.faults.is_empty() && knobs.drop_prob == 0.0 && preset != Preset::NfsSoft) {

@@ -43,7 +43,8 @@ impl World {
 
     /// The names that the client sees in the directory of the call.
     pub fn list(&mut self, call: &Call<'_>, mut names: Listing) -> Listing {
-        let (client, listing) = (call.client, (call.file, Part::Listing));
+        let client = call.client;
+        let listing = (call.file, Part::Listing);
         if !self.is_covered(call) || self.past.of(listing.clone()).cached_for(client, call.now).is_zero() {
             self.look(call, &listing, self.knobs(client).directory_ttl);
             self.past.names(call.file).for_each(|(_, history)| _ = history.fetch(client, call.now));

@@ -166,7 +166,8 @@ impl Recipe {
         self.end(own);
         self.find_sums(catalog)?;
         let keeps = self.keeps(catalog)?;
-        let (limits, size) = (self.limits, total(&self.pieces).length);
+        let limits = self.limits;
+        let size = total(&self.pieces).length;
         let borrowed: u64 = lent_bytes(&self.pieces).iter().map(|(bytes, _)| bytes).sum();
         let merged = self.merged(catalog)?;
         // Only the version that reaches this depth is marked, not those that follow before the janitor comes.
@@ -186,7 +187,9 @@ impl Recipe {
 
     fn find_sums(&mut self, catalog: &mut Catalog) -> Result<(), Lack> {
         while !self.parts.is_empty() {
-            let (mut needs, mut found, start) = (Needs::default(), Vec::new(), Crc::default());
+            let mut needs = Needs::default();
+            let mut found = Vec::new();
+            let start = Crc::default();
             for part in self.parts.iter().take(PARTS_AT_ONCE) {
                 let (source, before, end, depth) = match *part {
                     Part::Own(from, to) => (Source::Own, from, to, 0),
@@ -263,7 +266,9 @@ impl Recipe {
 
     /// Rule 2: the lenders whose bytes are copied.
     fn gathered(&self, pieces: &[Piece]) -> BTreeSet<InodeId> {
-        let (lent, mut copied, mut count) = (lent_bytes(pieces), 0, 0);
+        let lent = lent_bytes(pieces);
+        let mut copied = 0;
+        let mut count = 0;
         for (index, (bytes, _)) in lent.iter().enumerate() {
             copied += bytes;
             if copied <= self.limits.copy_bytes_max && bytes * self.limits.gather <= self.own.length + copied
@@ -275,7 +280,8 @@ impl Recipe {
     }
 
     fn copying(&self, pieces: &[Piece], copied: &BTreeSet<InodeId>, keeps: u64, restripe: bool) -> Plan {
-        let (direct, own) = (self.pieces.clone(), self.own);
+        let direct = self.pieces.clone();
+        let own = self.own;
         let mut plan =
             Plan { pieces: Vec::new(), direct, copies: Vec::new(), own, keeps, restripe, hole_bytes: 0 };
         for &(mut piece) in pieces {

@@ -55,7 +55,8 @@ impl Catalog {
         let Some(known) = known.filter(|known| known.composition.is_some() == cell.has_pieces) else {
             return;
         };
-        let (start, end) = (cell.before.length, cell.before.length + bytes.len() as u64);
+        let start = cell.before.length;
+        let end = cell.before.length + bytes.len() as u64;
         let pages = (start.div_ceil(PAGE_BYTES)..end.div_ceil(PAGE_BYTES)).map(|page| page * PAGE_BYTES);
         let offsets = pages.chain(cell.cuts.iter().copied()).collect::<BTreeSet<_>>();
         self.added += offsets.len() * size_of::<Crc>();
@@ -63,7 +64,8 @@ impl Catalog {
         if known.pages.len() > CUTS_MAX {
             known.pages.clear();
         }
-        let (mut crc, mut from) = (crc32fast::Hasher::new_with_initial(cell.before.value), 0);
+        let mut crc = crc32fast::Hasher::new_with_initial(cell.before.value);
+        let mut from = 0;
         for &cut in offsets.range(..end) {
             let to = (cut - start) as usize;
             crc.update(&bytes[from..to]);
@@ -116,7 +118,8 @@ impl KnownFile {
             Body::Inline(bytes) => return Ok(before.then(Crc::of(&bytes[..inside]))),
             Body::Blocks { layout, blocks } => (layout, blocks),
         };
-        let (size, data) = (layout.cell_size(), layout.data());
+        let size = layout.cell_size();
+        let data = layout.data();
         let cells =
             join((0..inside / size).map(|n| Crc::new(blocks[n % data].cell_crcs[n / data], size as u64)));
         let before = before.then(cells);

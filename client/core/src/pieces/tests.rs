@@ -83,7 +83,8 @@ impl Shards {
     /// Replies have about half of what is left, so that pages are needed. `None`: the file is gone.
     fn supply(&self, catalog: &mut Catalog, need: &Need) -> Option<Result<(), PieceError>> {
         let found = self.files.get(&need.file())?;
-        let (composition, pieces) = (found.composition(), &found.pieces.pieces);
+        let composition = found.composition();
+        let pieces = &found.pieces.pieces;
         Some(match *need {
             Need::File(file) => {
                 let attributes = pb::Attributes {
@@ -110,8 +111,8 @@ impl Shards {
             Need::Spans { file, offset } => {
                 let rest = &found.spans
                     [found.spans.partition_point(|span| span.offset + u64::from(span.size) <= offset)..];
-                let (spans, own_size) =
-                    (rest[..rest.len().div_ceil(2)].to_vec(), composition.map(|sums| sums.own_size));
+                let spans = rest[..rest.len().div_ceil(2)].to_vec();
+                let own_size = composition.map(|sums| sums.own_size);
                 catalog.add_spans(file, offset, pb::GetSpansReply { spans, more: rest.len() > 1, own_size })
             }
             Need::Cell(_) => unreachable!("no span has blocks"),
@@ -162,7 +163,8 @@ impl Shards {
 
     /// Checks CL-33.
     fn publish(&mut self, mut lending: Lending, spans: Vec<pb::Span>) -> InodeId {
-        let (mut listed, mut added) = (Vec::new(), Vec::new());
+        let mut listed = Vec::new();
+        let mut added = Vec::new();
         loop {
             let is_there = |lender: u64| lender == 0 || self.files.contains_key(&InodeId(lender));
             match lending.step() {
@@ -235,14 +237,17 @@ proptest! {
     fn versions_have_their_bytes_while_others_are_restriped_and_purged(
         changes in prop::collection::vec((0..6u8, any::<u16>(), 0..30usize, 1..40usize, any::<u8>()), 1..80),
     ) {
-        let (mut shards, mut catalog) = (Shards::default(), Catalog::default());
+        let mut shards = Shards::default();
+        let mut catalog = Catalog::default();
         let first = (0..600u32).map(|n| (n * n / 7) as u8).collect::<Vec<_>>();
         let mut versions = vec![(shards.add(File::plain(inline(&first, 50))), first)];
         for (kind, at, removed, length, pick) in changes {
             let ((base, old), (other, others)) = (versions.last().unwrap(), &versions[usize::from(pick) % versions.len()]);
             let at = usize::from(at) % (old.len() + 1);
-            let (end, size) = ((at + removed).min(old.len()), old.len() as u64);
-            let (mut recipe, mut own) = (Recipe::new(TINY), Vec::new());
+            let end = (at + removed).min(old.len());
+            let size = old.len() as u64;
+            let mut recipe = Recipe::new(TINY);
+            let mut own = Vec::new();
             assert!(at == 0 || recipe.borrow(Crc::default(), *base, size, 0..at as u64));
             let new = match kind {
                 0 if recipe.zeros(Crc::default(), length as u64) => vec![0; length],
@@ -282,7 +287,8 @@ proptest! {
 #[test]
 fn unsound_pieces_are_refused() {
     let read = |change: fn(&mut pb::Piece, InodeId)| {
-        let (mut shards, sum) = (Shards::default(), Crc::of(b"abc"));
+        let mut shards = Shards::default();
+        let sum = Crc::of(b"abc");
         let lender = shards.add(File::plain(inline(b"abc", 3))).0;
         let file = shards.add(File { sum, ..File::default() });
         let mut piece = pb::Piece { size: 3, crc: sum.value, lender, ..Default::default() };
@@ -301,7 +307,9 @@ fn unsound_pieces_are_refused() {
 
 #[test]
 fn a_file_with_too_many_changes_still_borrows_its_long_ranges() {
-    let (mut recipe, file, size) = (Recipe::default(), InodeId(1), 1 << 40);
+    let mut recipe = Recipe::default();
+    let file = InodeId(1);
+    let size = 1 << 40;
     let taken =
         (0..100_000).filter(|&n| recipe.borrow(Crc::new(0, n), file, size, n * 10..n * 10 + 9)).count();
     assert!((PIECES_MAX / 8..PIECES_MAX / 2).contains(&taken), "{taken}");
@@ -338,9 +346,14 @@ fn disk_bytes(file: &File, rules: &Rules) -> u64 {
 /// Writes `length` bytes 10,000 times: at the end of a file that begins empty, else at random multiples of `length`.
 fn cost(limits: Limits, first_size: u64, length: u64) -> Cost {
     const CHANGES: u64 = 10_000;
-    let (mut shards, mut catalog, mut cost) = (Shards::default(), Catalog::default(), Cost::default());
-    let (rules, own) = (Rules::new(&policy::defaults()).unwrap(), Crc::of_zeros(length));
-    let (mut file, mut size, mut random) = (shards.add(File::plain(zeros(first_size))), first_size, 1u64);
+    let mut shards = Shards::default();
+    let mut catalog = Catalog::default();
+    let mut cost = Cost::default();
+    let rules = Rules::new(&policy::defaults()).unwrap();
+    let own = Crc::of_zeros(length);
+    let mut file = shards.add(File::plain(zeros(first_size)));
+    let mut size = first_size;
+    let mut random = 1u64;
     for change in 1..=CHANGES {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let at = (random >> 33).checked_rem(first_size / length).map_or(size, |page| page * length);

@@ -136,7 +136,8 @@ mod tests {
         assert!(catalog.add_written((file(1), Crc::of(&contents)), &contents.clone().into(), None, rules()));
         assert_eq!(catalog.sum(file(1), 70_001).unwrap(), Crc::of(&contents[..70_001]));
         for number in 2..10 {
-            let (before, size) = (file(number - 1), contents.len() as u64);
+            let before = file(number - 1);
+            let size = contents.len() as u64;
             assert!(catalog.is_stored_by(before, &rules()).unwrap());
             let mut recipe = Recipe::default();
             assert!(recipe.borrow(Crc::default(), before, size, 0..size));
@@ -153,7 +154,8 @@ mod tests {
 
     #[test]
     fn other_bytes_and_other_rules_are_not_trusted() {
-        let (mut catalog, own) = (Catalog::default(), Bytes::from_static(b"contents"));
+        let mut catalog = Catalog::default();
+        let own = Bytes::from_static(b"contents");
         assert!(!catalog.add_written((file(1), Crc::of(b"Contents")), &own, None, rules()));
         assert!(catalog.add_written((file(1), Crc::of(&own)), &own, None, rules()));
         let mut other = Rules::clone(&rules());

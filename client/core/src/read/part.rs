@@ -53,14 +53,17 @@ impl CellPart {
             return None;
         }
         let part = |cell: u32| {
-            let (stripe, column) = (cell as usize / layout.data(), cell as usize % layout.data());
+            let stripe = cell as usize / layout.data();
+            let column = cell as usize % layout.data();
             let copies = if layout.is_mirrored() { blocks.len() } else { 1 };
             let mut indexes = (0..copies).map(|copy| column + (copy + turn) % copies);
             let good = indexes.find(|&index| standing(blocks[index].service) == Standing::Good);
             let index = good.unwrap_or(column);
-            let (first, block) = (cell * cell_size, &blocks[index]);
+            let first = cell * cell_size;
+            let block = &blocks[index];
             let within = range.start.max(first) - first..(range.end - first).min(cell_size);
-            let (offset, length) = (stripe as u32 * cell_size + within.start, within.end - within.start);
+            let offset = stripe as u32 * cell_size + within.start;
+            let length = within.end - within.start;
             let fetch = Fetch { id: cell, index, service: block.service, block: block.block, offset, length };
             CellPart { fetch, cell_size, cell_crc: block.cell_crcs[stripe] }
         };

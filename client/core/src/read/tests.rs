@@ -304,7 +304,8 @@ fn parts_of_cells_are_the_range_and_are_checked() {
             for part in plan(range.clone(), Standing::Good).unwrap() {
                 let (Fetch { offset, length, .. }, mut bytes) =
                     (part.fetch, disk.fetch(&part.fetch).to_vec());
-                let (first, end) = (offset / cell * cell, offset + length);
+                let first = offset / cell * cell;
+                let end = offset + length;
                 let crc =
                     |offset, length| crc32fast::hash(&disk.fetch(&Fetch { offset, length, ..part.fetch }));
                 let rest = eggs_proto::pb::RestOfCell {

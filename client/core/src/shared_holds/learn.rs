@@ -87,7 +87,8 @@ impl Known {
         if !is_plain(walk) {
             return;
         }
-        let (start, end) = (InodeId(walk.start), InodeId(reply.inode));
+        let start = InodeId(walk.start);
+        let end = InodeId(reply.inode);
         let consumed = reply.consumed as usize;
         let last = consumed.checked_sub(1).and_then(|last| walk.components.get(last));
         let directory = InodeId(reply.directory);
@@ -191,7 +192,8 @@ impl Known {
 
     fn learn_attributes(&mut self, sight: &Sight, found: Option<&pb::Attributes>) {
         let Some(found) = found else { return };
-        let (inode, home) = (InodeId(found.inode), InodeId(found.home));
+        let inode = InodeId(found.inode);
+        let home = InodeId(found.home);
         if !self.has_held(sight, home) {
             return;
         }

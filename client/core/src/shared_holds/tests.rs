@@ -139,7 +139,8 @@ impl World {
                 (_, Op::AwaitRecall(_)) => self.kept = Some(job.clone()),
                 (_, op) => {
                     self.requests += 1;
-                    let (reply, shared) = (self.reply(op), self.grant(job.share()));
+                    let reply = self.reply(op);
+                    let shared = self.grant(job.share());
                     self.holds.done(&job, Some(&reply), shared.as_ref(), self.now);
                 }
             }
@@ -151,7 +152,8 @@ impl World {
     fn send(&mut self, op: &Op, meanwhile: impl FnOnce(&mut World)) {
         self.requests += 1;
         let Some(asked) = self.holds.ask(SHARD, op) else { return };
-        let (reply, shared) = (self.reply(op), self.grant(asked.share.clone()));
+        let reply = self.reply(op);
+        let shared = self.grant(asked.share.clone());
         meanwhile(self);
         self.holds.learn(&asked, op, &reply, shared.as_ref(), self.now);
     }

@@ -66,7 +66,8 @@ pub(super) fn touches(op: &Op) -> Option<Vec<Touch>> {
 
 /// The names and the inodes of a write, each once.
 fn touched(touches: &[Vec<Touch>]) -> (BTreeSet<&Place>, BTreeSet<InodeId>) {
-    let (mut names, mut inodes) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut inodes = BTreeSet::new();
     for touch in touches.iter().flatten() {
         match touch {
             Touch::Name(place) | Touch::Removal(place) => {

@@ -53,7 +53,8 @@ type Column = (String, eggs_trees::Bench);
 
 impl Bench {
     pub async fn run(self, context: &Context) -> Outcome {
-        let (location, stop) = (Location::typed(&self.directory)?, CancellationToken::new());
+        let location = Location::typed(&self.directory)?;
+        let stop = CancellationToken::new();
         let options = BenchOptions::new().large_bytes(self.size).files(self.files.into()).stop(stop.clone());
         if !self.no_local {
             // A wrong directory should not cost the first result.
@@ -99,7 +100,9 @@ impl Bench {
         let steps = columns[0].1.steps.iter().enumerate();
         let rows = steps.map(|(n, done)| [done.step.name().replace('_', " "), rate(0, n), rate(1, n)]);
         let name = |column: usize| columns.get(column).map_or("", |(name, _)| name);
-        let (large, files, small) = (size(self.size), self.files, size(BENCH_SMALL_BYTES));
+        let large = size(self.size);
+        let files = self.files;
+        let small = size(BENCH_SMALL_BYTES);
         let table = table(["", name(0), name(1)], &[1, 2], rows);
         format!("1 file of {large}; {files} of {small}, {BENCH_JOBS} at a time\n{table}")
     }

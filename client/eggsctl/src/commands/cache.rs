@@ -122,7 +122,8 @@ impl Place {
     }
 
     fn show(&self, context: &Context) -> Outcome {
-        let (directory, usage) = (self.directory.path(), self.checked(self.cache().usage())?);
+        let directory = self.directory.path();
+        let usage = self.checked(self.cache().usage())?;
         let CacheUsage { size: limit, ttl, flash, used, capacity, .. } = usage;
         if self.json.json {
             return context.out.json(&json!({
@@ -159,7 +160,8 @@ impl Place {
 
 impl Files {
     async fn visit(&self, context: &Context, action: CacheAction) -> Outcome {
-        let (cache, json) = (self.place.cache(), self.place.json.json);
+        let cache = self.place.cache();
+        let json = self.place.json.json;
         let usage = self.place.checked(cache.usage())?;
         context.use_cache(cache);
         let view = self.at.view(context, &self.paths).await?;
@@ -170,7 +172,8 @@ impl Files {
                 out.json_row(&with_path(&path.to_bytes(), fields))
             }
             Event::Cached { path, cached } if action == CacheAction::Look => {
-                let (share, bytes) = (percent(cached.cached, cached.cacheable), size(cached.cached));
+                let share = percent(cached.cached, cached.cacheable);
+                let bytes = size(cached.cached);
                 out.named_line(&format!("{share:>5} {bytes:>10}  "), &path.to_bytes(), None, b"")
             }
             _ => Ok(()),

@@ -78,7 +78,8 @@ impl Cat {
     async fn stdin(&self, out: &Out) -> Outcome {
         let mut input = tokio::io::stdin();
         let mut buffer = vec![0; STDIN_BYTES];
-        let (mut skip, mut left) = (self.offset, self.length.unwrap_or(u64::MAX));
+        let mut skip = self.offset;
+        let mut left = self.length.unwrap_or(u64::MAX);
         while left > 0 {
             let read = input.read(&mut buffer).await.about("standard input")?;
             if read == 0 {

@@ -170,7 +170,8 @@ impl Demo {
             DemoName::Race => eggs_chaos::Demo::Race,
             DemoName::Venv => eggs_chaos::Demo::Venv,
         };
-        let (log_dir, stop) = (self.log_dir.or_else(|| variable("LOG_DIR")), signals()?);
+        let log_dir = self.log_dir.or_else(|| variable("LOG_DIR"));
+        let stop = signals()?;
         match eggs_chaos::demo(demo, log_dir.as_deref(), &|| stop.is_cancelled()) {
             Ok(Verdict::Passed) => Ok(()),
             Ok(verdict) => Err(Failure::refused("", format!("the demo {verdict}"))),
@@ -185,7 +186,8 @@ fn signals() -> Outcome<CancellationToken> {
     eggs_daemon::descriptors::raise_limit();
     let stop = eggs_daemon::signal::shutdown().about("signals")?;
     if !ignores_hangup() {
-        let (mut hangup, stop) = (signal(SignalKind::hangup()).about("signals")?, stop.clone());
+        let mut hangup = signal(SignalKind::hangup()).about("signals")?;
+        let stop = stop.clone();
         // This task is not joined: it waits as long as the process lives.
         tokio::spawn(async move {
             hangup.recv().await;

@@ -40,7 +40,8 @@ impl Complete {
         let mut command = (context.command_line)();
         command.build();
         let asked = asked(&command, &self.line).ok_or(Failure::Reported)?;
-        let (kept, shuckle) = (self.kept(), shuckle(&asked, context));
+        let kept = self.kept();
+        let shuckle = shuckle(&asked, context);
         let (kept, shuckle) = kept.zip(shuckle).ok_or(Failure::Reported)?;
         let names = names(&asked, shuckle).await;
         context.out.line(if asked.files { "files" } else { "only" })?;

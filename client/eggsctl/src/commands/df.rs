@@ -101,7 +101,9 @@ impl Df {
         let can_store = CanStore::of(&map);
         sort_disks(&mut map);
         let classes = ClassSpace::all(&map.block_services);
-        let (out, trees, root) = (&context.out, context.trees().await?, ClusterPath::root());
+        let out = &context.out;
+        let trees = context.trees().await?;
+        let root = ClusterPath::root();
         let root = tokio::time::timeout(TOTALS_MAX, trees.usage(&root)).await.ok().and_then(Result::ok);
         if let Some(remark) = root.and_then(|root| stored_remark(&root.usage)) {
             warn(&remark);
@@ -198,7 +200,9 @@ fn block_limit_line(disks: &[BlockServiceInfo]) -> Option<String> {
     let share = |disk: &BlockServiceInfo| disk.blocks as f64 / disk.blocks_max as f64;
     let disk =
         disks.iter().filter(|disk| disk.blocks_max > 0).max_by(|a, b| share(a).total_cmp(&share(b)))?;
-    let (blocks, limit, id) = (disk.blocks, disk.blocks_max, BlockServiceId(disk.id));
+    let blocks = disk.blocks;
+    let limit = disk.blocks_max;
+    let id = BlockServiceId(disk.id);
     Some(format!("\nlimit of blocks: {blocks} of {limit} are used on {id}, the disk that is nearest to it"))
 }
 

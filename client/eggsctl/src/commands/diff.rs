@@ -33,7 +33,8 @@ pub struct Diff {
 
 impl Diff {
     pub async fn run(self, context: &Context) -> Outcome {
-        let (client, paths) = (context.client().await?, std::slice::from_ref(&self.path));
+        let client = context.client().await?;
+        let paths = std::slice::from_ref(&self.path);
         let from = self.from.past(client, paths).await?;
         let to = match &self.to {
             Some(to) => to.past(client, paths).await?,
@@ -45,8 +46,9 @@ impl Diff {
             if json {
                 return out.json_row(&JsonDifference::of(difference));
             }
-            let (change, inode, path) =
-                (word(difference.change), difference.inode, difference.path.to_bytes());
+            let change = word(difference.change);
+            let inode = difference.inode;
+            let path = difference.path.to_bytes();
             let from = difference.moved_from.as_ref().map(TreePath::to_bytes);
             let end = if inode.is_directory() && path != b"/" { "/" } else { "" };
             let from = from.map(|from| format!("{}{end} -> ", escape(&from))).unwrap_or_default();

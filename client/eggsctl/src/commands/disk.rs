@@ -218,7 +218,8 @@ impl Disk {
             }
             DiskCommand::SetFlags { chosen, set, clear } => {
                 let all = |flags: &[u32]| flags.iter().fold(0, |all, flag| all | flag);
-                let (set, clear) = (all(&set), all(&clear));
+                let set = all(&set);
+                let clear = all(&clear);
                 if set | clear == 0 {
                     return Err(Failure::Usage("nothing to change: give --set or --clear".to_owned()));
                 }

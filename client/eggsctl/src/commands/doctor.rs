@@ -61,8 +61,9 @@ impl Doctor {
                 out.line(format_args!("stored and read back: {layouts}"))?;
             }
             let access = if diagnosis.closed { "closed" } else { "open to everybody" };
-            let (answered, problems, notes) =
-                (diagnosis.answered, diagnosis.problems.len(), diagnosis.notes.len());
+            let answered = diagnosis.answered;
+            let problems = diagnosis.problems.len();
+            let notes = diagnosis.notes.len();
             out.line(format_args!(
                 "cluster: {access}; services that answered: {answered}; problems: {problems}; notes: {notes}"
             ))?;

@@ -76,7 +76,8 @@ impl Du {
         let view = self.at.view(context, &self.paths).await?;
         let depth = if self.summarize { 0 } else { self.max_depth.unwrap_or(u32::MAX) };
         let options = TotalsOptions::new().report_depth(depth).with_deleted(self.past).exact(self.exact);
-        let (json, human) = (self.json.json, self.human.human);
+        let json = self.json.json;
+        let human = self.human.human;
         // The first stored totals are the oldest ones.
         let first_stored = Arc::new(OnceLock::new());
         let noted = Arc::clone(&first_stored);
@@ -93,15 +94,13 @@ impl Du {
                 noted.get_or_init(|| usage);
             }
             if json {
-                let (path, past) = (
-                    JsonPath::of(&path),
-                    with_past.then_some(JsonPast {
-                        past_files,
-                        past_bytes,
-                        snapshot_bytes,
-                        deleted: totals.is_deleted,
-                    }),
-                );
+                let path = JsonPath::of(&path);
+                let past = with_past.then_some(JsonPast {
+                    past_files,
+                    past_bytes,
+                    snapshot_bytes,
+                    deleted: totals.is_deleted,
+                });
                 let stored = JsonStored::of(&usage);
                 return out.json_row(&JsonSum {
                     path,

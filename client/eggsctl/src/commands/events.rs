@@ -47,7 +47,8 @@ impl Events {
         &self,
         page: impl AsyncFn(Option<u64>, u32) -> eggs_client::Result<HistoryPage<T>>,
     ) -> eggs_client::Result<Vec<T>> {
-        let (mut items, mut before) = (Vec::new(), None);
+        let mut items = Vec::new();
+        let mut before = None;
         loop {
             let page = page(before, self.last.saturating_sub(items.len() as u32)).await?;
             items.extend(page.items);

@@ -85,7 +85,9 @@ struct JsonMatch {
 impl Find {
     pub async fn run(self, context: &Context) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
-        let (options, json, null) = (self.options(view.client()).await?, self.json.json, self.null);
+        let options = self.options(view.client()).await?;
+        let json = self.json.json;
+        let null = self.null;
         let trees = context.printing(view.client(), move |out, event| {
             let Event::Matched { path, metadata } = event else { return Ok(()) };
             let path = path.to_bytes();

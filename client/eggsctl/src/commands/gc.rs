@@ -147,7 +147,8 @@ impl GcRun {
     }
 
     async fn look(&self, context: &Context) -> Outcome {
-        let (out, json) = (&context.out, self.json.json);
+        let out = &context.out;
+        let json = self.json.json;
         let trees = context.printing(context.client().await?, move |out, event| print(out, event, json));
         let found = trees.collectable(&self.path).await?;
         if json {

@@ -67,7 +67,9 @@ impl Grant {
     }
 
     async fn wait(&self, client: &Client, directory: InodeId) -> Outcome<eggs_client::Grant> {
-        let (began, mut pause, mut line) = (Instant::now(), PAUSE_MIN, None);
+        let began = Instant::now();
+        let mut pause = PAUSE_MIN;
+        let mut line = None;
         loop {
             tokio::time::sleep(pause).await;
             pause = PAUSE_MAX.min(2 * pause);
@@ -81,7 +83,8 @@ impl Grant {
             if began.elapsed() >= SHOWN_AFTER {
                 let is_alive = client.cluster_map().await?.janitor.is_some_and(|janitor| janitor.alive);
                 let what = if is_alive { "the janitor is marking" } else { "waiting for a janitor to mark" };
-                let (path, seconds) = (&self.path, began.elapsed().as_secs());
+                let path = &self.path;
+                let seconds = began.elapsed().as_secs();
                 let text =
                     format!("{what} {path}, for {seconds} s now; the grant stays if you stop this command");
                 line.get_or_insert_with(Line::start).say(&text);

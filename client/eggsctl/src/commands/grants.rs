@@ -49,12 +49,15 @@ impl Grants {
 }
 
 fn row((grant, is_found): &(eggs_client::Grant, Option<bool>)) -> [String; 5] {
-    let (role, state) = (grant.role.name().to_owned(), state(*is_found, grant.is_ready).to_owned());
+    let role = grant.role.name().to_owned();
+    let state = state(*is_found, grant.is_ready).to_owned();
     [grant.user.clone(), escape(&grant.path), role, state, grant.directory.to_string()]
 }
 
 fn document((grant, is_found): &(eggs_client::Grant, Option<bool>)) -> Value {
-    let (user, inode, role) = (&grant.user, grant.directory.to_string(), grant.role.name());
+    let user = &grant.user;
+    let inode = grant.directory.to_string();
+    let role = grant.role.name();
     let fields =
         json!({ "user": user, "inode": inode, "role": role, "ready": grant.is_ready, "found": is_found });
     with_path(&grant.path, fields)

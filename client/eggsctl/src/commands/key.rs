@@ -149,7 +149,8 @@ async fn get(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
 
 impl KeyPut {
     async fn run(self, context: &Context) -> Outcome {
-        let (path, value) = (&self.path, self.value().await?);
+        let path = &self.path;
+        let value = self.value().await?;
         let mut key = key(context, path, self.number.or(self.if_absent.then_some(0))).await?;
         if let Some(ttl) = self.ttl {
             key = key.lifetime(ttl);
@@ -167,7 +168,8 @@ impl KeyPut {
             return Ok(self.value.as_bytes().to_vec());
         }
         // One byte more is enough to be refused.
-        let (mut input, mut value) = (tokio::io::stdin().take(VALUE_BYTES_MAX as u64 + 1), Vec::new());
+        let mut input = tokio::io::stdin().take(VALUE_BYTES_MAX as u64 + 1);
+        let mut value = Vec::new();
         input.read_to_end(&mut value).await.map_err(|error| Failure::io("standard input", &error))?;
         Ok(value)
     }
@@ -227,7 +229,8 @@ fn numbered(path: &ClusterPath, number: u64) -> Value {
 }
 
 fn document(path: &ClusterPath, key: &KeyValue) -> Value {
-    let (mut document, ttl_ns) = (numbered(path, key.number), key.lifetime.map(|ttl| ttl.as_nanos() as u64));
+    let mut document = numbered(path, key.number);
+    let ttl_ns = key.lifetime.map(|ttl| ttl.as_nanos() as u64);
     extend(&mut document, json!({ "value": String::from_utf8_lossy(&key.value), "ttl_ns": ttl_ns }));
     if str::from_utf8(&key.value).is_err() {
         extend(&mut document, json!({ "value_hex": hex(&key.value) }));

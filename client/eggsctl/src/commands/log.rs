@@ -80,7 +80,8 @@ impl Log {
     pub async fn run(self, context: &Context) -> Outcome {
         let view = self.at.view(context, std::slice::from_ref(&self.path)).await?;
         let paths = glob::expand(&view, std::slice::from_ref(&self.path)).await?;
-        let (out, trees) = (&context.out, context.trees().await?);
+        let out = &context.out;
+        let trees = context.trees().await?;
         let mut places = DirectoryPaths::new(view.client());
         for (index, path) in paths.iter().enumerate() {
             if paths.len() > 1 && !self.json.json {
@@ -102,7 +103,8 @@ impl Log {
         places: &mut DirectoryPaths,
         out: &Out,
     ) -> Outcome {
-        let (mut history, zone) = (trees.history(path, at).await?, TimeZone::system());
+        let mut history = trees.history(path, at).await?;
+        let zone = TimeZone::system();
         for _ in 0..self.number.unwrap_or(u64::MAX) {
             let Some(Revision { version, earlier, can_undelete, object, .. }) = history.next().await? else {
                 break;

@@ -63,7 +63,8 @@ async fn role_at(
     login: &eggs_client::Login,
     addresses: &[String],
 ) -> Outcome<&'static str> {
-    let (mut login, timeout) = (login.clone(), context.global.timeout());
+    let mut login = login.clone();
+    let timeout = context.global.timeout();
     login.addresses = addresses.to_vec();
     let connecting = Client::builder().login(login).timeout(timeout).connect();
     let client = context.patiently(addresses, timeout, connecting).await;

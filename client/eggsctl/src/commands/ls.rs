@@ -122,7 +122,8 @@ impl Ls {
                 *limit = Some(typed.limit(view.client(), &self.paths).await?);
             }
         }
-        let (dead, json) = (self.dead || self.deleted, self.json.json);
+        let dead = self.dead || self.deleted;
+        let json = self.json.json;
         let paths = if dead {
             glob::expand_dead(&view, &self.paths).await?
         } else {

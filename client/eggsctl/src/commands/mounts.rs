@@ -119,8 +119,8 @@ impl JsonMount {
     fn remarks(&self) -> impl Iterator<Item = String> {
         let undelete = |path: &String| format!("\n  eggsctl undelete {}", quoted(path.as_bytes()));
         let unfinished = (self.unfinished_count > 0).then(|| {
-            let (count, commands) =
-                (self.unfinished_count, self.unfinished.iter().map(undelete).collect::<String>());
+            let count = self.unfinished_count;
+            let commands = self.unfinished.iter().map(undelete).collect::<String>();
             let files = if count == 1 { "file was" } else { "files were" };
             format!("{count} {files} not published; see the mount's log{commands}")
         });
@@ -139,7 +139,8 @@ impl JsonMount {
 
 fn mounted_here() -> Outcome<Vec<JsonMount>> {
     let all = Mounted::all().about("/proc")?;
-    let (host, running) = (this_host(), Running::all());
+    let host = this_host();
+    let running = Running::all();
     let mounts = all.into_iter().filter(|mounted| mounted.is_ours() && !mounted.is_guard()).map(|mounted| {
         let running = running.iter().find(|running| running.serves(&mounted));
         JsonMount::here(&host, mounted, running)
@@ -187,7 +188,8 @@ fn add(mounts: &mut Vec<JsonMount>, heard: Vec<(KnownMount, MountWarnings)>) {
 impl Mounts {
     pub async fn run(self, context: &Context) -> Outcome {
         let mut mounts = mounted_here()?;
-        let (mut now, mut outcome) = (Time::ZERO, Ok(()));
+        let mut now = Time::ZERO;
+        let mut outcome = Ok(());
         if !self.here {
             match ask(registry(context, &mounts), context.global.timeout()).await {
                 Ok((list, warnings)) => {

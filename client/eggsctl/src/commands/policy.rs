@@ -308,7 +308,8 @@ fn will_go(estimate: &Collectable) -> String {
     }
     let part = if estimate.is_partial { "at least " } else { "" };
     let names = count(estimate.names, "deleted name", "deleted names");
-    let (at, bytes) = (local(estimate.at), size(estimate.bytes));
+    let at = local(estimate.at);
+    let bytes = size(estimate.bytes);
     format!(
         "{part}{names} ({bytes}) will be due for removal by {at}; `eggsctl gc run --dry-run` lists what is due now"
     )

@@ -86,7 +86,8 @@ impl Publish {
             };
             context.out.remark(format_args!("warning: {path}: {what}: {reason}"));
         }
-        let (at, destination) = (times::rfc3339(published.at), &self.destination);
+        let at = times::rfc3339(published.at);
+        let destination = &self.destination;
         if published.has_moved_versions {
             let staging = &self.staging;
             context.out.remark(format_args!(
@@ -126,7 +127,8 @@ impl Publish {
                 Failure::refused(staging, format!("no such file or directory{}", age.unwrap_or_default()))
             }
             PublishError::Interrupted { at } => {
-                let (at, remove) = (local(at), quoted(staging.as_bytes()));
+                let at = local(at);
+                let remove = quoted(staging.as_bytes());
                 let reason = format!(
                     "an interrupted command exchanged this with {destination} at {at}: it is the old tree, and what was put into it \
                      since. `eggsctl rm -r {remove}` makes room for a new one"

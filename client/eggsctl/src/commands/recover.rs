@@ -74,7 +74,9 @@ impl Recover {
         let host = LastHost::open(&self.data).await.map_err(on_data)?;
         let lost: BTreeSet<String> = self.lost.iter().cloned().collect();
         host.check_lost(&lost).await.map_err(on_data)?;
-        let (votes, fates, entries) = (host.votes(), host.fates(&lost), host.entries());
+        let votes = host.votes();
+        let fates = host.fates(&lost);
+        let entries = host.entries();
         let is_alone = votes.keys().eq([&None]);
         let recovered = self.yes && fates.alone > 0;
         if recovered {

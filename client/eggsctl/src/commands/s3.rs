@@ -258,7 +258,8 @@ impl KeyList {
         }
         let rows = keys.into_iter().map(|(key, is_found)| {
             let access = if key.read_only { "read-only" } else { "as the user" }.to_owned();
-            let (owner, added) = (format!("{}:{}", key.uid, key.gid), times::age(key.added_at, client.now()));
+            let owner = format!("{}:{}", key.uid, key.gid);
+            let added = times::age(key.added_at, client.now());
             [key.id, key.user, escape(&key.root_path), access, owner, added, state(is_found, true).to_owned()]
         });
         context.out.line(table(["ID", "USER", "ROOT", "ACCESS", "OWNER", "ADDED", "STATE"], &[], rows))

@@ -108,7 +108,8 @@ impl Shard {
         match self.command {
             ShardCommand::Replicas { groups: typed, json } => {
                 let map = context.client().await?.cluster_map().await?;
-                let (view, mut groups) = (View::new(&map), Groups::of(&typed));
+                let view = View::new(&map);
+                let mut groups = Groups::of(&typed);
                 // Unless groups were named, only those that exist.
                 groups.retain(|&group| !typed.is_empty() || view.group(group).is_some());
                 print(context, &map, &groups, json)
@@ -134,7 +135,8 @@ impl Shard {
 
 impl Change {
     async fn run(self, context: &Context, groups: Groups, change: ReplicaChange<'_>) -> Outcome {
-        let (client, groups) = (context.admin(&self.secret).await?, Groups::of(&[groups]));
+        let client = context.admin(&self.secret).await?;
+        let groups = Groups::of(&[groups]);
         let goals = change.request(client, &groups, self.force).await?;
         if !self.no_wait {
             tables::wait(context, client).until_reached(&goals).await?;

@@ -131,7 +131,8 @@ impl JsonReport {
 
 impl Sync {
     pub async fn run(self, context: &Context) -> Outcome {
-        let (source, destination) = (Location::typed(&self.source)?, Location::typed(&self.destination)?);
+        let source = Location::typed(&self.source)?;
+        let destination = Location::typed(&self.destination)?;
         let Some(file) = &self.source_login else {
             return self.once(context, context.client().await?, source, destination).await;
         };
@@ -139,7 +140,8 @@ impl Sync {
             |what| Err(Failure::Usage(format!("{what} must be a path in a cluster, as in eggs:/path")));
         let Location::Cluster(from) = &source else { return usage("with --source-login, SRC") };
         let login = Login::load(file)?;
-        let (addresses, timeout) = (login.addresses.clone(), context.global.timeout());
+        let addresses = login.addresses.clone();
+        let timeout = context.global.timeout();
         let connection = Client::builder().login(login).renew_login_from(file).timeout(timeout);
         if self.follow {
             let Location::Cluster(to) = &destination else { return usage("with --follow, DST") };
@@ -233,7 +235,8 @@ impl Sync {
         if self.json.json {
             out.json(&report)
         } else {
-            let (would, bytes) = (if self.dry_run { "would be " } else { "" }, size(copied_bytes));
+            let would = if self.dry_run { "would be " } else { "" };
+            let bytes = size(copied_bytes);
             let files = count(copied_files, "file", "files");
             out.line(format_args!(
                 "{files} ({bytes}) {would}copied, {same_files} unchanged, {removed} {would}removed"

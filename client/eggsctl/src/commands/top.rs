@@ -43,7 +43,8 @@ impl Top {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
         loop {
-            let (top, now) = (eggs_report::Top::read(client).await?, client.now());
+            let top = eggs_report::Top::read(client).await?;
+            let now = client.now();
             if self.json {
                 context.out.json(&json_of(&top, now))?;
             } else if self.once {

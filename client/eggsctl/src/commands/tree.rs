@@ -47,7 +47,8 @@ impl Tree {
             Event::Walked { entry, has_more, .. } => draw(out, entry, has_more, human),
             _ => Ok(()),
         });
-        let (mut directories, mut files) = (0, 0);
+        let mut directories = 0;
+        let mut files = 0;
         for path in &glob::expand(&view, &self.paths).await? {
             let drawn = context.out.summary(trees.walk(&view, path, &options).await)?;
             directories += drawn.directories;

@@ -88,7 +88,8 @@ enum JsonContents {
 
 impl Undelete {
     pub async fn run(self, context: &Context) -> Outcome {
-        let (dry_run, progress) = (self.dry_run, Progress::new());
+        let dry_run = self.dry_run;
+        let progress = Progress::new();
         let trees = context
             .printing(context.client().await?, move |out, event| print_event(dry_run, out, event))
             .progress(&progress);
@@ -124,7 +125,8 @@ impl Undelete {
                     JsonContents::Since { removed_since_ns: since.0, removed_since: json_time(since) }
                 }
             });
-            let (path, inode) = (JsonPath::of(path.as_bytes()), inode.to_string());
+            let path = JsonPath::of(path.as_bytes());
+            let inode = inode.to_string();
             out.json(&JsonReport { path, inode, directories, files, refused, elsewhere, copied, contents })?;
         } else if let Some(contents) = contents {
             let restore = if self.dry_run { "would restore" } else { "restored" };

@@ -384,7 +384,8 @@ async fn await_checks(cluster: &mut Cluster) -> Outcome {
             return ready.map_err(|error| Failure::refused("", error));
         }
         // The terminal may be closed during a long check, which must not end the cluster.
-        let (left, mut stderr) = (cluster.unchecked(), std::io::stderr());
+        let left = cluster.unchecked();
+        let mut stderr = std::io::stderr();
         let _ = writeln!(stderr, "eggsctl: up: serving, and checking the shards: {left} of {all} left");
     }
     cluster.ready().await.map_err(|error| Failure::refused("", error))

@@ -69,7 +69,8 @@ impl Verify {
         } else {
             glob::expand(&view, &self.paths).await?
         };
-        let (json, each) = (self.json.json, !self.recursive || context.global.verbose > 0);
+        let json = self.json.json;
+        let each = !self.recursive || context.global.verbose > 0;
         let lists = Arc::new(Mutex::new(JsonLists::default()));
         let filled = lists.clone();
         let dates = client.clone();
@@ -171,8 +172,10 @@ fn last_line(sum: &Verification) -> String {
         end += if end.is_empty() { "" } else { "; " };
         end += &format!("NOT VERIFIED: {} refused", sum.refused);
     }
-    let (bytes, block_bytes) = (size(sum.bytes), size(sum.block_bytes));
-    let (spans, blocks) = (count(sum.spans, "span", "spans"), count(sum.blocks, "block", "blocks"));
+    let bytes = size(sum.bytes);
+    let block_bytes = size(sum.block_bytes);
+    let spans = count(sum.spans, "span", "spans");
+    let blocks = count(sum.blocks, "block", "blocks");
     format!("{}, {bytes} in {spans}; {blocks}, {block_bytes} with parity: {end}", files(sum.files))
 }
 

@@ -19,7 +19,8 @@ pub struct Whoami {
 impl Whoami {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let (identity, cluster) = (client.whoami().await?, client.cluster_id().to_string());
+        let identity = client.whoami().await?;
+        let cluster = client.cluster_id().to_string();
         if self.json.json {
             let (name, role) = identity.map(|known| (known.name, known.role)).unzip();
             return context

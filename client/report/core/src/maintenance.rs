@@ -27,7 +27,8 @@ pub struct Maintenance {
 impl Maintenance {
     pub fn of(map: &pb::ClusterMapReply) -> Maintenance {
         let Repairs { janitor, janitors, jobs, under_spread, .. } = Repairs::of(map);
-        let (janitor, tasks) = (janitor.unwrap_or_default(), tasks(map, Option::unwrap_or_default));
+        let janitor = janitor.unwrap_or_default();
+        let tasks = tasks(map, Option::unwrap_or_default);
         let collection = collection(map).map(|_| Collection::of(map));
         Maintenance { janitor, janitors, tasks, jobs, under_spread, collection }
     }

@@ -34,7 +34,8 @@ pub struct Exposed {
 
 impl From<safety::Safety> for CanLose {
     fn from(safety: safety::Safety) -> CanLose {
-        let (text, spare) = (safety.to_string(), safety.spare.ok());
+        let text = safety.to_string();
+        let spare = safety.spare.ok();
         let devices = safety.devices.as_ref();
         let restore = devices.and_then(|devices| devices.restore.as_ref());
         let exposed =

@@ -116,7 +116,9 @@ fn warnings(map: &pb::ClusterMapReply) -> Vec<String> {
 
 impl Status {
     pub fn of(cluster: ClusterId, map: &pb::ClusterMapReply) -> Status {
-        let (view, summary, counts) = (View::new(map), summarize(map), map.access_counts);
+        let view = View::new(map);
+        let summary = summarize(map);
+        let counts = map.access_counts;
         let service = |group, transactions| {
             let place = view.group(group);
             let leader = place.filter(|place| place.alive).and_then(|place| view.store(place.leader));

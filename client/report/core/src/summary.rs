@@ -174,7 +174,8 @@ impl Summary {
                 health(summary.state, summary.reasons)
             } else {
                 // Earlier problems say nothing about the present.
-                let (state, text) = (State::Unavailable, registry.trouble.clone());
+                let state = State::Unavailable;
+                let text = registry.trouble.clone();
                 health(state, vec![eggs_shuckle_core::Reason::of(Kind::NoLeader, state, text)])
             },
             can_lose: is_current.then(|| Safety::of(map).into()),

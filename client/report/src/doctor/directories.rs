@@ -59,7 +59,8 @@ pub async fn search(client: &Client, root: &Policies) -> Vec<PolicyDirectory> {
         let below = directories_in(client, place).await;
         Ok((below.iter().filter(|place| place.has_own).cloned().collect::<Vec<_>>(), below))
     };
-    let (top, mut found) = (vec![PolicyDirectory::root(root)], Vec::new());
+    let top = vec![PolicyDirectory::root(root)];
+    let mut found = Vec::new();
     let walk = walk_levels(top, DIRECTORIES_MAX, enter, |_, with_own| found.extend(with_own));
     // What is found until then is the result.
     let _ = tokio::time::timeout(SEARCH_MAX, walk).await;

@@ -15,7 +15,8 @@ const ADVICE: &str = "check the other problems, `eggsctl disk ls` and the logs o
 
 /// Returns the layouts that work, and the problems of the others. Each layout is tried in the first directory that has it.
 pub async fn try_layouts(client: &Client, places: &[PolicyDirectory]) -> (Vec<String>, Vec<Finding>) {
-    let (mut worked, mut problems) = (Vec::new(), Vec::new());
+    let mut worked = Vec::new();
+    let mut problems = Vec::new();
     let mut trials: Vec<(String, &PolicyDirectory, Directory, u32)> = Vec::new();
     for place in places {
         let directory = match client.directory_with(place.directory, place.policies.clone(), place.shown()) {

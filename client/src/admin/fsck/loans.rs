@@ -69,7 +69,8 @@ impl<'a> LoanCheck<'a> {
         let mut unsure: BTreeMap<ShardId, u64> =
             asked.buffer_unordered(REQUESTS_IN_FLIGHT).try_collect().await?;
         unsure.retain(|_, since| *since != 0);
-        let (upkeep, counts) = (Upkeep::new(client), FsckLoans::default());
+        let upkeep = Upkeep::new(client);
+        let counts = FsckLoans::default();
         Ok(LoanCheck { client, upkeep, unsure, unlent: BTreeSet::new(), is_whole: true, counts })
     }
 
@@ -120,7 +121,8 @@ impl<'a> LoanCheck<'a> {
     }
 
     async fn restore(&self, loan: pb::Loan) -> Result<Verdict> {
-        let (shard, op) = (InodeId(loan.lender).shard(), write_op::Op::Lend(pb::Lend { loans: vec![loan] }));
+        let shard = InodeId(loan.lender).shard();
+        let op = write_op::Op::Lend(pb::Lend { loans: vec![loan] });
         let verdict = match if_allowed(self.upkeep.write(shard, op).await)? {
             None => Verdict::Missing,
             Some(write_result::Result::Lend(reply)) if reply.receipts.is_empty() => Verdict::LenderGone,
@@ -167,7 +169,8 @@ impl<'a> LoanCheck<'a> {
 
     /// Purges the nameless files that have no loans. Returns their number.
     async fn purge_unlent(&self, shard: ShardId) -> Result<u64> {
-        let (mut cursor, mut purged) = (Bytes::new(), 0);
+        let mut cursor = Bytes::new();
+        let mut purged = 0;
         loop {
             let page = self.client.check_page(shard, &cursor).await?;
             for files in page.unlent.chunks(LENDERS_MAX) {

@@ -19,7 +19,8 @@ type Places = BTreeMap<InodeId, BTreeSet<InodeId>>;
 impl Client {
     /// What may be wrong where directories and names do not say the same.
     pub(super) async fn suspect(&self, differences: Vec<Difference>) -> Result<Vec<Suspicion>> {
-        let (mut unnamed, mut places) = (Vec::new(), Places::new());
+        let mut unnamed = Vec::new();
+        let mut places = Places::new();
         for Difference { parent, child, surplus } in differences {
             if surplus > 0 {
                 unnamed.push(child);
@@ -89,7 +90,9 @@ impl Client {
     /// The path of a directory, by the names that its owners have for it; empty for the root. If no names lead up to the root, or if
     /// they are too long for a path, it begins with an inode id.
     pub(super) async fn path_of(&self, directory: InodeId) -> String {
-        let (mut at, mut names, mut bytes) = (directory, Vec::new(), 0);
+        let mut at = directory;
+        let mut names = Vec::new();
+        let mut bytes = 0;
         while at != InodeId::ROOT && bytes < PATH_BYTES_MAX {
             let Ok(Some(owner)) = self.owner_of(at).await else { break };
             let found = self.names_for(owner, BTreeSet::from([at])).await.unwrap_or_default();
@@ -139,7 +142,9 @@ mod tests {
     fn a_directory_has_one_name_and_has_it_in_its_owner() {
         let [child, owner, other] = [7, 8, 9].map(InodeId);
         let name = |directory, name: &'static str| Edge { directory, name: name.into(), created_at: Time(1) };
-        let (right, again, elsewhere) = (name(owner, "a"), name(owner, "b"), name(other, "a"));
+        let right = name(owner, "a");
+        let again = name(owner, "b");
+        let elsewhere = name(other, "a");
         let wrong = |names: &[&Edge]| {
             let names: Vec<Edge> = names.iter().copied().cloned().collect();
             wrong_names(child, Some(owner), &names)

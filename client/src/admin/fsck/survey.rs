@@ -63,7 +63,8 @@ impl Survey<'_> {
         report.directories = report.directories.saturating_add(page.directories);
         report.files = report.files.saturating_add(page.files);
         for finding in page.findings {
-            let (invariant, message) = (shortened(&finding.invariant), shortened(&finding.message));
+            let invariant = shortened(&finding.invariant);
+            let message = shortened(&finding.message);
             self.report.add(invariant, format!("shard {shard}"), message);
         }
         for lock in page.locks {
@@ -111,7 +112,8 @@ impl Client {
         lost: &BTreeSet<InodeId>,
         progress: &'a mut (dyn FnMut(FsckProgress) + Send),
     ) -> Result<Survey<'a>> {
-        let (report, edges) = (FsckReport::default(), Edges::new(share));
+        let report = FsckReport::default();
+        let edges = Edges::new(share);
         let survey = Mutex::new(Survey {
             report,
             edges,
@@ -132,7 +134,8 @@ impl Client {
         lost: &BTreeSet<InodeId>,
         survey: &Mutex<Survey<'_>>,
     ) -> Result<()> {
-        let (mut ways, mut cursor) = (Ancestry::new(lost), Bytes::new());
+        let mut ways = Ancestry::new(lost);
+        let mut cursor = Bytes::new();
         loop {
             let mut page = self.check_page(shard, &cursor).await?;
             cursor = page.cursor.clone();
@@ -247,7 +250,8 @@ impl Client {
 
     async fn owners_of_shard(&self, shard: ShardId, directories: Vec<u64>) -> Result<Vec<Owned>> {
         let owner = |opened: pb::Opened| opened.attributes?.parent.map(InodeId).filter(|id| !id.is_null());
-        let (mut owners, mut at_once) = (Vec::with_capacity(directories.len()), OWNERS_AT_ONCE);
+        let mut owners = Vec::with_capacity(directories.len());
+        let mut at_once = OWNERS_AT_ONCE;
         while owners.len() < directories.len() {
             let rest = &directories[owners.len()..];
             let rest = &rest[..rest.len().min(at_once)];

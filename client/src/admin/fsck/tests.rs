@@ -36,7 +36,8 @@ impl ShardService for FakeShard {
                 shard_reply::Result::OpenMany(pb::OpenManyReply { inodes: opened.collect() })
             }
             Some(shard_request::Op::List(_)) => {
-                let (name, target) = ("named".into(), self.named.0);
+                let name = "named".into();
+                let target = self.named.0;
                 let entries = vec![pb::Entry { name, target, created_at: 1, ..Default::default() }];
                 shard_reply::Result::List(pb::ListReply { entries, ..Default::default() })
             }

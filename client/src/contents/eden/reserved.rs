@@ -64,7 +64,9 @@ impl EdenFile {
         span: Prepared,
         (name, replace, expected): (&Bytes, Replace, u64),
     ) -> Result<Option<Published>> {
-        let (shared, file, cookie) = (self.client.shared.clone(), reservation.file, reservation.cookie);
+        let shared = self.client.shared.clone();
+        let file = reservation.file;
+        let cookie = reservation.cookie;
         let sum = self.last_pieces.as_ref().map_or(span.sum(), |(sum, _)| *sum);
         let (mut new, blocks) = span.describe(0, &shared, &BTreeSet::new(), false);
         if let Some(pb::new_span::Body::Blocks(blocks)) = &mut new.body {
@@ -82,7 +84,8 @@ impl EdenFile {
                 return Ok(None);
             }
         };
-        let (attributes, more) = (Some(self.attributes), self.more.with_name.clone());
+        let attributes = Some(self.attributes);
+        let more = self.more.with_name.clone();
         let op = write_op::Op::LinkEden(pb::LinkEden {
             file: file.0,
             cookie,
@@ -127,7 +130,8 @@ impl EdenFile {
             _ => return Err(ClientError::other_reply("write")),
         };
         self.forget_attempt();
-        let (created_at, replaced) = (self.client.now(), optional(expected));
+        let created_at = self.client.now();
+        let replaced = optional(expected);
         Ok(is_linked.then_some(Published {
             inode: file,
             size: sum.length,

@@ -61,7 +61,8 @@ impl FileReader {
     /// The spans that end within `length` bytes, all together, and without the last one. With `compare`: up to the first that is not
     /// in that file.
     async fn whole_spans(&self, length: u64, compare: Option<&Arc<File>>) -> Result<(Crc, Crc)> {
-        let (mut sum, mut before_last) = (Crc::default(), Crc::default());
+        let mut sum = Crc::default();
+        let mut before_last = Crc::default();
         while sum.length < length.min(self.size()) {
             let end = self.span_end(sum.length).await?;
             if end > length {
@@ -129,7 +130,8 @@ fn cut_at(file: &mut File, end: u64) -> std::io::Result<()> {
 
 /// Whether `local` has the bytes between two positions of the file. False also when they cannot be read.
 async fn has_span(local: &Arc<File>, from: Crc, to: Crc) -> Result<bool> {
-    let (local, span) = (local.clone(), to.after(from));
+    let local = local.clone();
+    let span = to.after(from);
     blocking(move || {
         local_file::crc_at(&local, from.length, span.length as u32).is_ok_and(|crc| crc == span.value)
     })

@@ -209,7 +209,8 @@ impl FileStream {
 
     /// The length of the next segment. It ends after whole stripes, so that no cell is fetched twice.
     async fn segment_bytes(&self) -> Result<u64> {
-        let (resolver, size) = (&self.open.resolver, self.end);
+        let resolver = &self.open.resolver;
+        let size = self.end;
         let wanted = self.window.min(SEGMENT_BYTES);
         let first = resolver.extents(self.scheduled..size, 1).await?.swap_remove(0);
         if first.length() < wanted && resolver.has_pieces().await? {

@@ -44,7 +44,8 @@ impl SpanReader {
     }
 
     async fn read_part(&self, span: &StoredSpan, part: &CellPart) -> Result<Bytes, NeedsCells> {
-        let (shared, service) = (&self.client.shared, part.fetch.service);
+        let shared = &self.client.shared;
+        let service = part.fetch.service;
         let standing = shared.standing()(service);
         if standing != Standing::Good {
             return Box::pin(self.substitute(span, part)).await.ok_or_else(NeedsCells::default);
@@ -73,7 +74,8 @@ impl SpanReader {
 
     /// Ends when a part is late: at once when there is budget for a hedge, else when it has taken far too long.
     async fn hedge(&self, fetch: Fetch) {
-        let (latencies, most) = (&self.client.shared.latencies, self.client.shared.options.hedge_after_max);
+        let latencies = &self.client.shared.latencies;
+        let most = self.client.shared.options.hedge_after_max;
         let after = latencies.lock().hedge_after(fetch.service, fetch.length, most);
         sleep(after).await;
         if !latencies.lock().pay() {
@@ -103,7 +105,8 @@ impl SpanReader {
     }
 
     async fn fetch_part(&self, part: &CellPart) -> Option<Bytes> {
-        let (shared, started) = (&self.client.shared, Instant::now());
+        let shared = &self.client.shared;
+        let started = Instant::now();
         let bytes = shared.fetch_part(part).await?;
         shared.fetch_answered(part.fetch.service, part.fetch.length, started.elapsed());
         Some(bytes)

@@ -77,7 +77,8 @@ impl BlockService for FakeBlockServices {
         let (delay, block) = self.0.get(&range.block_service).ok_or_else(|| Status::not_found("block"))?;
         sleep(*delay).await;
         let [start, length, cell_size] = [range.offset, range.length, range.cell_size].map(|n| n as usize);
-        let (cell, end) = (start / cell_size * cell_size, start + length);
+        let cell = start / cell_size * cell_size;
+        let end = start + length;
         let before = crc32fast::hash(&block[cell..start]);
         let rest = Some(pb::RestOfCell { before, after: crc32fast::hash(&block[end..cell + cell_size]) });
         let result = Some(pb::fetched_range::Result::Data(block.slice(start..end)));
@@ -197,7 +198,8 @@ async fn a_small_read_fetches_its_size_or_five_times_that_around_a_silent_disk()
     assert_eq!(world.read_part(&world.reading(false), 0).await, 4096);
 
     let world = World::start(|n| Some(if n == 2 { NEVER } else { Duration::ZERO })).await;
-    let (reading, mut fetched) = (world.reading(true), Vec::new());
+    let reading = world.reading(true);
+    let mut fetched = Vec::new();
     for stripe in 0..10 {
         fetched.push(world.read_part(&reading, stripe).await);
     }
@@ -241,7 +243,8 @@ async fn silent_disks_are_read_around_and_then_not_asked() {
     const READS: usize = 10;
     for silent in [&[2][..], &[1, 2]] {
         let world = World::start(|n| Some(if silent.contains(&n) { NEVER } else { Duration::ZERO })).await;
-        let (reading, mut asked) = (world.reading(true), Vec::new());
+        let reading = world.reading(true);
+        let mut asked = Vec::new();
         for stripe in 0..READS {
             asked.push(world.read(&reading, stripe).await);
         }

@@ -199,7 +199,8 @@ impl FileWriter {
         range: Range<u64>,
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<()> {
-        let (file, length) = (source.inode(), range.end - range.start);
+        let file = source.inode();
+        let length = range.end - range.start;
         self.admit(self.written() + length).await?;
         let resolver = source.resolver();
         // Inodes of another cluster may have the same ids.
@@ -275,7 +276,9 @@ impl FileWriter {
     /// Opens the file that this writer has published. The reader knows what the readers of its sources knew, so a line of versions
     /// does not look its lenders up again and again.
     pub fn reader(&self, published: &Published) -> BoxFuture<'static, Result<FileReader>> {
-        let (client, what, file) = (self.directory.client.clone(), self.what.clone(), published.inode);
+        let client = self.directory.client.clone();
+        let what = self.what.clone();
+        let file = published.inode;
         let catalog = self.resolver().catalog;
         Box::pin(async move {
             let opened = client.open_page(file.shard(), &[file.0]).await?.swap_remove(0);
@@ -337,7 +340,8 @@ impl FileWriter {
 
     /// The size and CRC of the own spans, with the one that is being filled.
     pub(super) fn own_sum(&mut self) -> Crc {
-        let (sent, summed) = (self.eden.sum(), &mut self.composer.summed);
+        let sent = self.eden.sum();
+        let summed = &mut self.composer.summed;
         let known = if summed.length > sent.length { *summed } else { sent };
         *summed = known.then(Crc::of(&self.buffer[(known.length - sent.length) as usize..]));
         *summed
@@ -370,7 +374,8 @@ impl FileWriter {
 
     /// Ends the file: decides on its pieces, and copies what it does not borrow.
     async fn plan(&mut self, progress: &mut (dyn FnMut() + Send)) -> Result<()> {
-        let (own, resolver) = (self.own_sum(), self.resolver());
+        let own = self.own_sum();
+        let resolver = self.resolver();
         let Stage::Noting(recipe) = &mut self.composer.stage else { return Ok(()) };
         let question = |catalog: &mut Catalog| {
             progress();
@@ -378,7 +383,8 @@ impl FileWriter {
         };
         let plan = resolver.ask(question).await?;
         self.composer.stage = Stage::Copying;
-        let (mut copies, mut copied) = (Ranges::from(plan.copies().to_vec()), Ok(()));
+        let mut copies = Ranges::from(plan.copies().to_vec());
+        let mut copied = Ok(());
         while copied.is_ok() && !copies.is_empty() {
             copied = self.copy_some(&resolver, &mut copies).await;
             progress();

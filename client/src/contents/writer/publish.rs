@@ -196,11 +196,13 @@ impl FileWriter {
         let (sum, pieces) = self.eden.last_pieces.clone().unzip();
         let file =
             self.directory.put_small(self.name.clone(), Bytes::copy_from_slice(&self.buffer), &self.options);
-        let (mut more, replace) = (self.eden.more.with_name.clone(), replace.to_wire());
+        let mut more = self.eden.more.with_name.clone();
+        let replace = replace.to_wire();
         if !self.eden.late_xattrs.is_empty() {
             more.get_or_insert_default().xattrs.extend_from_slice(&self.eden.late_xattrs);
         }
-        let (appends, expected) = (self.eden.appends && !expected.is_null(), expected.0);
+        let appends = self.eden.appends && !expected.is_null();
+        let expected = expected.0;
         let file = pb::PutSmall { is_of_upload: self.eden.is_of_upload, ..file };
         let op = write_op::Op::PutSmall(pb::PutSmall {
             more,
@@ -216,7 +218,8 @@ impl FileWriter {
 
     /// Leaves a short file to the queue of a held directory, which writes the blocks of many together.
     async fn queue(&self, replace: Replace, expected: InodeId) -> Result<Option<Published>> {
-        let (shared, eden) = (&self.directory.client.shared, &self.eden);
+        let shared = &self.directory.client.shared;
+        let eden = &self.eden;
         let is_short = !eden.has_begun() && self.buffer.len() as u64 <= SMALL_FILE_BYTES_MAX;
         if !is_short
             || eden.fence.is_some()
@@ -310,7 +313,9 @@ impl FileWriter {
         let mtime = self.options.attributes.and_then(|attributes| attributes.mtime).map(Time);
         let is_it = (found.metadata.size, found.metadata.crc) == (size, Some(crc))
             && mtime.is_none_or(|mtime| mtime == found.metadata.mtime);
-        let (inode, created_at, replaced) = (found.inode, found.created_at, Some(expected));
+        let inode = found.inode;
+        let created_at = found.created_at;
+        let replaced = Some(expected);
         Ok(is_it.then_some(Published { inode, size, crc, created_at, replaced }))
     }
 }

@@ -115,7 +115,8 @@ impl Directory {
             move |error: std::io::Error| ClientError::local(format_args!("input of {what}"), error)
         };
         let mut source = source.try_clone().map_err(&on_source)?;
-        let (at, size) = (writer.eden.size(), in_progress.sum.length as usize);
+        let at = writer.eden.size();
+        let size = in_progress.sum.length as usize;
         let read = move || {
             let mut span = BytesMut::zeroed(size);
             // If the file cannot be continued, the caller writes `source` from its beginning.

@@ -32,7 +32,8 @@ fn write(path: &Path, work: &Work, contents: &mut Contents) -> Result {
 }
 
 fn read(path: &Path, work: &Work, contents: &mut Contents) -> Result {
-    let (mut file, mut read) = (File::open(path).about(path.display())?, Vec::new());
+    let mut file = File::open(path).about(path.display())?;
+    let mut read = Vec::new();
     // Otherwise the page cache would answer. A filesystem in memory ignores the advice.
     let _ = fadvise(&file, 0, None, Advice::DontNeed);
     compare(file.metadata().about(path.display())?.len(), work.bytes, path.display())?;
@@ -53,7 +54,8 @@ mod tests {
 
     #[test]
     fn a_changed_byte_and_the_contents_of_another_file_are_found() {
-        let (folder, mut contents) = (tempfile::tempdir().unwrap(), Contents::new());
+        let folder = tempfile::tempdir().unwrap();
+        let mut contents = Contents::new();
         let work = |step, file| Work { step, file, bytes: 1_500_001, stop: Default::default() };
         let mut run = |step, file| {
             run(folder.path(), &work(step, file), &mut contents).map_err(|error| error.to_string())

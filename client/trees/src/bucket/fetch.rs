@@ -65,7 +65,8 @@ pub(super) async fn report_extras(job: &Job) -> Result {
 }
 
 pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
-    let (client, address) = (job.run.client(), job.bucket.address());
+    let client = job.run.client();
+    let address = job.bucket.address();
     if !job.options.at.is_unset() {
         return Err(Error::invalid("an earlier time can only be read from a source in the cluster"));
     }
@@ -92,7 +93,8 @@ pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
             may_wait,
             is_waiting,
         });
-        let (path, below) = (TreePath::from(&path), TreePath::from(&ClusterPath::root()));
+        let path = TreePath::from(&path);
+        let below = TreePath::from(&ClusterPath::root());
         let root = Node {
             directory: directory.clone(),
             above: None,
@@ -174,8 +176,8 @@ impl Visitor for Fetch {
         }
         let folder_blobs = std::mem::take(&mut objects.folder_blobs);
         for (name, in_bucket, inode) in merge::directories(objects, files) {
-            let (is_in_bucket, key) =
-                (in_bucket.is_some(), format!("{}{}/", node.key, String::from_utf8_lossy(&name)));
+            let is_in_bucket = in_bucket.is_some();
+            let key = format!("{}{}/", node.key, String::from_utf8_lossy(&name));
             self.has_entries.fetch_or(is_in_bucket, Relaxed);
             if !is_in_bucket && !job.options.delete || job.options.leaves_out(&node.below, &name, true) {
                 continue;
@@ -184,7 +186,8 @@ impl Visitor for Fetch {
                 entered.broken = true;
                 continue;
             }
-            let (path, below) = (node.path.join(&name), node.below.join(&name));
+            let path = node.path.join(&name);
+            let below = node.below.join(&name);
             let has_folder_blob = folder_blobs.contains(&name);
             let above = node.directory.clone().map(|directory| (directory, name));
             entered.children.push(Node {
@@ -246,7 +249,8 @@ impl Fetch {
     }
 
     async fn file(&self, node: &Node, (name, object, file): Pair, objects: &End, files: &End) -> Result {
-        let (job, key) = (&self.job, format!("{}{}", node.key, String::from_utf8_lossy(&name)));
+        let job = &self.job;
+        let key = format!("{}{}", node.key, String::from_utf8_lossy(&name));
         self.has_entries.fetch_or(object.is_some(), Relaxed);
         if job.options.leaves_out(&node.below, &name, false) {
             return Ok(());
@@ -280,8 +284,8 @@ impl Fetch {
             if name != old_name && !job.options.dry_run {
                 directory.rename_to(&old_name, directory, &name, Replace::Refuse).await.about(&path)?;
             }
-            let (shown, is_comparable) =
-                (&path.to_string(), file.is_file() && file.size > 0 && file.size == listed.size);
+            let shown = &path.to_string();
+            let is_comparable = file.is_file() && file.size > 0 && file.size == listed.size;
             if is_comparable && job.damage.is_damaged(&job.run, file.inode, shown).await? {
                 job.run.report(crate::Event::Damaged { path: shown })?;
             } else if object::update_in_place(job, &key, &listed, file, &path).await? {

@@ -98,7 +98,8 @@ impl Visitor for Sender {
     type Node = Node;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let (job, node) = (&*self.job, &*node);
+        let job = &*self.job;
+        let node = &*node;
         let changes = match (&self.earlier, node.now.filter(|_| node.now == node.known)) {
             (Some((earlier, census)), Some(same)) if !self.left_out.needs_whole_tree() => {
                 census.changes(same, earlier.time()).await.about(&node.path)?
@@ -293,7 +294,8 @@ impl Sender {
     }
 
     async fn upload(&self, target: InodeId, key: &str, path: &TreePath) -> Result {
-        let (job, failed) = (&self.job, |error| self.job.failure(key, &error));
+        let job = &self.job;
+        let failed = |error| self.job.failure(key, &error);
         let reader = self.view.open_inode(target).await.about(path)?;
         let _room = job.room(2 * Upload::memory(reader.size())).await;
         let description = self.new_object(reader.metadata(), key).description;

@@ -47,7 +47,8 @@ pub(super) async fn repeat(
     complete: &Complete,
     at: Time,
 ) -> Result<Moves> {
-    let (run, began) = (Run::new(trees), Instant::now());
+    let run = Run::new(trees);
+    let began = Instant::now();
     let found = find(&run, source, top, [complete.at(), at]).await?;
     let mut mover = Mover {
         client: &trees.client,

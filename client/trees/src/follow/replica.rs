@@ -107,7 +107,8 @@ impl Replica {
             let first = listing.next().await.about(&self.path)?;
             return Ok(first.map(|_| "it is not empty, and is not known as a copy of the source".to_owned()));
         };
-        let (former, source) = (&stored.source, &record.source);
+        let former = &stored.source;
+        let source = &record.source;
         if former.cluster != source.cluster {
             return Ok(Some(format!(
                 "it is a copy from cluster {}, and the source is cluster {}. If that was restored from a backup, the copy may be newer",

@@ -135,9 +135,11 @@ impl Downloader {
         let bytes: u64 =
             entries.iter().filter_map(|entry| entry.metadata.as_ref()).map(|found| found.size).sum();
         let _room = self.transfer.budget.room(bytes.min(MANY_ROOM)).await;
-        let (run, mut broken) = (&self.transfer.run, false);
+        let run = &self.transfer.run;
+        let mut broken = false;
         let mut reader = self.view.client().read_many(entries.iter().map(|entry| entry.target));
-        let (mut batch, mut held) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut held = 0;
         let mut writing = VecDeque::new();
         for entry in entries {
             let Some(read) = reader.next().await else { break };

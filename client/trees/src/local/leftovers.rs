@@ -115,7 +115,8 @@ mod tests {
         const MINUTE: Duration = Duration::from_secs(60);
         let directory = tempfile::tempdir().unwrap();
         let folder = directory.path();
-        let (mine, link) = (of_this_boot(folder), of_this_boot(folder));
+        let mine = of_this_boot(folder);
+        let link = of_this_boot(folder);
         for name in [&mine[..], OF_VERSION_0_1_0, OF_ANOTHER_HOST, LARGE, "file", ".eggsctl-notes.partial"] {
             fs::write(folder.join(name), "half").unwrap();
         }

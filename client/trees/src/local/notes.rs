@@ -110,7 +110,8 @@ impl Note {
             options.read(true).write(true).create(true).truncate(false).mode(0o600);
             let file = options.open(&path).ok()?;
             file.try_lock().ok()?;
-            let (opened, there) = (file.metadata().ok()?, fs::symlink_metadata(&path));
+            let opened = file.metadata().ok()?;
+            let there = fs::symlink_metadata(&path);
             if there.is_ok_and(|there| (there.dev(), there.ino()) == (opened.dev(), opened.ino())) {
                 let mut text = Vec::new();
                 (&file).take(NOTE_BYTES_MAX).read_to_end(&mut text).ok()?;
@@ -208,7 +209,8 @@ mod tests {
         assert_eq!(names(folder.path()), [""; 0], "it said nothing");
 
         let partial = OsString::from_vec(b"/no text\xff".to_vec());
-        let (file, partial_inode) = (u64::MAX, 7);
+        let file = u64::MAX;
+        let partial_inode = 7;
         let said = Begun::Get { cluster: "c".into(), file, partial, partial_inode, written: None };
         let (mut note, _) = take(&[b"put", b"a"]).unwrap();
         note.write(&Begun::Directory { inode: 1 }).unwrap();

@@ -84,7 +84,8 @@ pub(crate) fn read_some(local: &Path, rest: Option<ReadDir>) -> std::io::Result<
         let entry = entry?;
         match entry.metadata() {
             Ok(metadata) => {
-                let (path, name) = (entry.path(), Bytes::copy_from_slice(entry.file_name().as_bytes()));
+                let path = entry.path();
+                let name = Bytes::copy_from_slice(entry.file_name().as_bytes());
                 let (xattrs, all) = xattrs::of_local(&path);
                 let lacks = not_kept(&metadata, all);
                 if lacks != NotKept::default() {

@@ -46,7 +46,8 @@ impl Attributes {
 
     /// For a directory whose former attributes are unknown.
     pub(crate) fn usual() -> Attributes {
-        let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        let uid = rustix::process::geteuid().as_raw();
+        let gid = rustix::process::getegid().as_raw();
         Attributes { mode: 0o755, uid, gid, mtime: Time::ZERO, xattrs: Xattrs::new() }
     }
 
@@ -55,7 +56,8 @@ impl Attributes {
         let has_owner =
             !is_root() || is_taken(std::os::unix::fs::fchown(file, Some(self.uid), Some(self.gid)))?;
         let has = file.metadata()?;
-        let (owner, group) = (has.uid() == self.uid, has.gid() == self.gid);
+        let owner = has.uid() == self.uid;
+        let group = has.gid() == self.gid;
         let unsafe_bits = if owner { 0 } else { 0o6000 } | if group { 0 } else { 0o2000 };
         if !self.xattrs.is_empty() && has.mode() & 0o200 == 0 {
             // Only a file that its owner may write takes extended attributes.
@@ -152,7 +154,8 @@ pub(crate) fn make_link(
     if let Some(metadata) = metadata {
         rustix::fs::utimensat(CWD, partial.path(), &times(metadata), AtFlags::SYMLINK_NOFOLLOW)?;
         if is_root() {
-            let (uid, gid) = (Uid::from_raw(metadata.uid), Gid::from_raw(metadata.gid));
+            let uid = Uid::from_raw(metadata.uid);
+            let gid = Gid::from_raw(metadata.gid);
             rustix::fs::chownat(CWD, partial.path(), Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
         }
     }
@@ -181,7 +184,8 @@ mod tests {
     #[test]
     fn attributes_are_not_given_through_links() {
         let directory = tempfile::tempdir().unwrap();
-        let (real, link) = (directory.path().join("real"), directory.path().join("link"));
+        let real = directory.path().join("real");
+        let link = directory.path().join("link");
         make_directory(&real).unwrap();
         std::os::unix::fs::symlink(&real, &link).unwrap();
         let mode = || real.metadata().unwrap().mode() & 0o7777;

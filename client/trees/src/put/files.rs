@@ -96,7 +96,8 @@ impl Uploader {
         files: Vec<LocalFile>,
     ) -> Result<bool> {
         // A file in a batch has one span.
-        let (run, limit) = (&self.transfer.run, span_bytes_max(directory).min(SMALL_FILE_BYTES_MAX));
+        let run = &self.transfer.run;
+        let limit = span_bytes_max(directory).min(SMALL_FILE_BYTES_MAX);
         let is_linked = |file: &LocalFile| LinkedFile::of_local(&file.metadata).is_some();
         let is_plain =
             |file: &LocalFile| file.metadata.is_file() && !(is_linked(file) && directory.allows_hard_links());
@@ -186,7 +187,9 @@ impl Uploader {
         let room = budget.room((4 * bytes).min(BATCH_ROOM)).await;
         let read = move |file: LocalFile| (read_small(&file.path, limit), file);
         let batch: Vec<_> = blocking(move || batch.into_iter().map(read).collect()).await?;
-        let (mut ready, mut grown, mut refused) = (Vec::new(), Vec::new(), false);
+        let mut ready = Vec::new();
+        let mut grown = Vec::new();
+        let mut refused = false;
         for (contents, file) in batch {
             match contents {
                 Ok(Some(contents)) => {

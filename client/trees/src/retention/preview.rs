@@ -44,7 +44,8 @@ impl Trees {
     /// Changes nothing.
     pub fn collectable<'a>(&'a self, path: &'a ClusterPath) -> Operation<'a, Collectable> {
         Box::pin(async move {
-            let (run, mut found) = (Run::new(self), Collectable::default());
+            let run = Run::new(self);
+            let mut found = Collectable::default();
             let result = async {
                 let directory = self.client.directory(path).await.about(path)?.inode();
                 let Some(retention) = Retention::read(&self.client).await.about(path)? else {
@@ -169,7 +170,8 @@ impl Preview {
 
     /// Counts an entry, or leaves that to the visit of the directory that it leads to.
     fn judged(&self, node: &Node, entry: pb::Entry, verdict: Verdict, children: &mut Vec<Node>) -> Result {
-        let (inode, path) = (InodeId(entry.target), node.path.join(&entry.name));
+        let inode = InodeId(entry.target);
+        let path = node.path.join(&entry.name);
         let is_directory = entry.owned && inode.is_directory();
         let below = Node { inode, above: node.inode, death: None, lives: false, path };
         let until = match verdict {
@@ -202,7 +204,8 @@ impl Preview {
         found.names += 1;
         found.bytes = found.bytes.saturating_add(size);
         drop(found);
-        let (inode, died_at) = (InodeId(entry.target), Time(entry.died_at));
+        let inode = InodeId(entry.target);
+        let died_at = Time(entry.died_at);
         match self.deadline {
             // An estimate lists nothing.
             Some(_) => Ok(()),

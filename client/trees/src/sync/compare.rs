@@ -66,7 +66,9 @@ impl State {
             (None, InodeType::Symlink) => Kind::Link,
         };
         let &Metadata { size, mtime, mode, uid, gid, crc, .. } = found;
-        let (crc, mode, xattrs) = (crc.filter(|_| kind.has_contents()), mode & 0o7777, xattrs::of(found));
+        let crc = crc.filter(|_| kind.has_contents());
+        let mode = mode & 0o7777;
+        let xattrs = xattrs::of(found);
         let file = FileId::of(found);
         let has_other_names = found.links() > 1;
         State { kind, size, mtime, time_step: 1, crc, mode, uid, gid, xattrs, file, has_other_names }
@@ -135,7 +137,9 @@ pub(crate) fn crc_of(path: &Path, is_link: bool) -> std::io::Result<u32> {
     if is_link {
         return Ok(crc32fast::hash(path.read_link()?.as_os_str().as_bytes()));
     }
-    let (mut file, mut crc, mut buffer) = (File::open(path)?, crc32fast::Hasher::new(), vec![0; READ_BYTES]);
+    let mut file = File::open(path)?;
+    let mut crc = crc32fast::Hasher::new();
+    let mut buffer = vec![0; READ_BYTES];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(crc.finalize()),
@@ -337,7 +341,9 @@ mod tests {
     use super::*;
 
     fn file(size: u64, mtime: u64) -> State {
-        let (kind, mtime, xattrs) = (Kind::File, Time(mtime), Xattrs::new());
+        let kind = Kind::File;
+        let mtime = Time(mtime);
+        let xattrs = Xattrs::new();
         State {
             kind,
             size,

@@ -92,7 +92,8 @@ impl Copier {
                 if found.is_ok_and(|found| found.is_dir()) { to.clone() } else { WriteEnd::Nothing }
             }
             (WriteEnd::Named(parent, path), Some(state @ &State { mode, uid, gid, .. })) => {
-                let (name, more) = (path.name().unwrap_or_default(), xattrs::more(&state.xattrs));
+                let name = path.name().unwrap_or_default();
+                let more = xattrs::more(&state.xattrs);
                 let attributes = owned_by(self.owner, NewAttributes { mode, uid, gid, mtime: None }, true);
                 let made = make_or_find(parent, name, attributes, more);
                 WriteEnd::Cluster(made.await.about(path)?, path.clone())
@@ -155,7 +156,8 @@ impl Copier {
                 return Ok(item.state.crc.is_some_and(|crc| there.has_crc(&item.name, &item.state, crc)));
             }
         };
-        let (path, is_link) = (local.clone(), item.state.is_link());
+        let path = local.clone();
+        let is_link = item.state.is_link();
         let read = blocking(move || crc_of(ShortPath::to(&path)?.path(), is_link)).await?;
         let read = read.about(local.display())?;
         Ok(crc.map_or_else(|| there.has_crc(&item.name, &item.state, read), |crc| crc == read))
@@ -228,7 +230,8 @@ impl Copier {
 
     /// Copies files and links. Returns true if some were refused.
     pub(crate) async fn copy(&self, from: &ReadEnd, to: &WriteEnd, items: Vec<Item>) -> Result<bool> {
-        let (mut files, mut entries) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut entries = Vec::new();
         for item in items {
             match item.source {
                 Origin::Local(file) => files.push(file),
@@ -315,7 +318,8 @@ impl Copier {
 
     /// Removes files and links. Returns true if some were refused.
     pub(crate) async fn remove_files(&self, to: &WriteEnd, names: Vec<Bytes>) -> Result<bool> {
-        let (run, mut refused) = (&self.transfer.run, false);
+        let run = &self.transfer.run;
+        let mut refused = false;
         match to {
             WriteEnd::Local(path) => {
                 for name in names {

@@ -27,7 +27,8 @@ pub(crate) fn plan(syncer: &SyncTree, removals: &[Removal]) -> Result {
 }
 
 pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Result {
-    let (copier, run) = (&syncer.copier, &syncer.copier.transfer.run);
+    let copier = &syncer.copier;
+    let run = &syncer.copier.transfer.run;
     for Removal { to, path, state, files, directories } in removals {
         copier.open_up(&to)?;
         syncer.summary.lock().removed += files.len() as u64;
@@ -40,7 +41,8 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Re
                 || syncer.is_rollback && rollback::has_settings(run.client(), &to, &name).await?;
             let whole = !may_keep_some && copier.remove_whole(&to, &name).await?;
             if !whole {
-                let (above, path) = (to.clone(), path.join(&name));
+                let above = to.clone();
+                let path = path.join(&name);
                 let directory = Node { above, path, name, kept: false };
                 let visitor = Arc::new(RemoveExcept(syncer.clone()));
                 run.is_refused(walk::visit(visitor, vec![directory], run).await)?;

@@ -180,7 +180,8 @@ pub(crate) async fn check_mounts(
         (Location::Cluster(cluster), Location::Local(local)) => (local, cluster, Direction::OutOfCluster),
         _ => return Ok(None),
     };
-    let (removes, one_file_system) = (options.delete, options.one_file_system);
+    let removes = options.delete;
+    let one_file_system = options.one_file_system;
     let leaves_out = &|path: &Path| options.leaves_out_path(path);
     CopyEnds { local, cluster, direction, removes, one_file_system, leaves_out }.check(view).await?;
     Ok(one_file_system.then(|| local::device(&local::real_path(local))).flatten())
@@ -293,7 +294,8 @@ impl PageReader {
         }
         match &mut self.cursor {
             Cursor::Cluster(listing, path) => {
-                let (mut items, mut broken) = (Vec::new(), false);
+                let mut items = Vec::new();
+                let mut broken = false;
                 let page = self.run.next_page(listing, &*path, &mut broken).await?;
                 if page.is_none() && !broken {
                     return Ok(None);
@@ -329,7 +331,8 @@ impl PageReader {
                 Ok(Some(Page { items, broken, not_kept }))
             }
             Cursor::Local(path, rest, open) => {
-                let (directory, taken) = (path.clone(), rest.take());
+                let directory = path.clone();
+                let taken = rest.take();
                 let read = blocking(move || {
                     let short = ShortPath::to(&directory)?;
                     read_some(short.path(), taken).map(|page| (page, short.into_directory()))

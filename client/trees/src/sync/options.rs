@@ -82,7 +82,8 @@ impl FromStr for SyncPattern {
     fn from_str(text: &str) -> Result<SyncPattern> {
         let name = text.trim_end_matches('/');
         let path = name.trim_start_matches('/');
-        let (of_path, of_directories) = (name.contains('/'), text.ends_with('/'));
+        let of_path = name.contains('/');
+        let of_directories = text.ends_with('/');
         Ok(SyncPattern { pattern: Pattern::typed(path).map_err(Error::invalid)?, of_path, of_directories })
     }
 }

@@ -182,7 +182,8 @@ impl SyncTree {
         if is_same && pair.is_some_and(|pair| !pair.has_changes) {
             return Ok(None);
         }
-        let (to, path) = (to.below(&item.name), node.path.join(&item.name));
+        let to = to.below(&item.name);
+        let path = node.path.join(&item.name);
         Ok(Some(Node { from, to, path, state: item.state, is_same, copy: pair.map(|pair| pair.copy) }))
     }
 
@@ -195,7 +196,9 @@ impl SyncTree {
         page: Vec<Item>,
     ) -> Result<bool> {
         let Transfer { run, progress, .. } = &self.copier.transfer;
-        let (mut copied, mut given, mut broken) = (Vec::new(), Vec::new(), false);
+        let mut copied = Vec::new();
+        let mut given = Vec::new();
+        let mut broken = false;
         let damaged = Box::pin(repair::damaged_copies(&self.copier, to, there, &page)).await?;
         for item in page {
             if item.is_placeholder
@@ -288,7 +291,8 @@ impl SyncTree {
     /// Notes what a directory of the source does not have. `names` are the [`name_hash`]es of those it has.
     async fn note_removals(&self, node: &Node, to: &WriteEnd, names: &HashSet<u64>) -> Result {
         let Some(mut reader) = self.copier.read(to) else { return Ok(()) };
-        let (mut files, mut directories) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut directories = Vec::new();
         while let Some(page) = reader.next().await? {
             for item in page.items {
                 let is_directory = item.state.is_directory();
@@ -299,7 +303,9 @@ impl SyncTree {
             }
         }
         if !files.is_empty() || !directories.is_empty() {
-            let (to, path, state) = (to.clone(), node.path.clone(), node.state.clone());
+            let to = to.clone();
+            let path = node.path.clone();
+            let state = node.state.clone();
             self.removals.lock().push(Removal { to, path, state, files, directories });
         }
         Ok(())

@@ -14,7 +14,8 @@ pub(crate) const INTO_ITSELF: &str = "cannot copy a directory into itself";
 
 /// Attributes of a new file or directory of this process. [`Client::own_attributes`] also knows the uid and gid of the cluster's user.
 pub fn own_attributes(mode: u32) -> NewAttributes {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     NewAttributes { mode: mode & 0o7777, uid, gid, mtime: None }
 }
 

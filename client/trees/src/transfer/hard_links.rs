@@ -132,8 +132,8 @@ impl HardLinks {
             }
             (CopyName::Local(_), CopyName::Local(to)) if FileId::at(to) == Some(*file) => true,
             (CopyName::Local(first), CopyName::Local(to)) => {
-                let (partial, no_clobber) =
-                    (Partial::create_hard_link(to, first), replace == Replace::Refuse);
+                let partial = Partial::create_hard_link(to, first);
+                let no_clobber = replace == Replace::Refuse;
                 let errno = partial.as_ref().err().and_then(Errno::from_io_error);
                 self.are_unsupported
                     .fetch_or(matches!(errno, Some(Errno::PERM | Errno::NOSYS | Errno::NOTSUP)), Relaxed);

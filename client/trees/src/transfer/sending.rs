@@ -204,7 +204,8 @@ impl Sending<'_> {
     async fn create(&self) -> eggs_client::Result<FileWriter> {
         // Otherwise it would be refused only after all of it was sent.
         if matches!(self.options.replace, Replace::Refuse) && self.directory.lookup(self.name).await.is_ok() {
-            let (reason, path) = ("file exists".to_owned(), self.to.to_string());
+            let reason = "file exists".to_owned();
+            let path = self.to.to_string();
             return Err(ClientError::Refused { kind: Refusal::Exists, reason, path });
         }
         let writer = self.directory.create(self.name, &self.options).await?;
@@ -212,7 +213,9 @@ impl Sending<'_> {
     }
 
     async fn resume(&self, unfinished: Unfinished) -> eggs_client::Result<FileWriter> {
-        let (directory, name, options) = (self.directory, self.name, &self.options);
+        let directory = self.directory;
+        let name = self.name;
+        let options = &self.options;
         let writer = match &self.source {
             Original::Local(_, source) => directory.resume(name, unfinished, source, options).await?,
             Original::Cluster(source, _) => directory.resume_copy(name, unfinished, source, options).await?,

@@ -83,7 +83,9 @@ impl UndeleteTree {
     /// Brings back everything that was in a living directory.
     pub(super) async fn all(self: &Arc<Self>, root: Node) -> Result {
         let top = (root.inode, root.path.clone());
-        let (mut directories, mut moved, mut broken) = (vec![root], Vec::new(), false);
+        let mut directories = vec![root];
+        let mut moved = Vec::new();
+        let mut broken = false;
         while !directories.is_empty() || !moved.is_empty() {
             broken |= self.run.is_refused(walk::visit(self.clone(), directories, &self.run).await)?;
             moved.append(&mut self.moved.lock());
@@ -446,7 +448,8 @@ impl Visitor for UndeleteTree {
     /// Brings back the files and then the directories. Continues in these, and in those that were not deleted.
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let mut moved = BTreeMap::new();
-        let (since, until) = (self.contents.since(), self.contents.until());
+        let since = self.contents.since();
+        let until = self.contents.until();
         let options = ListOptions { dead: true, since, until, ..ListOptions::default() };
         let mut listing = self.run.client().list_inode(node.inode, options);
         let mut deaths = DeathFinder { directory: node.inode, contents: self.contents, found: None };

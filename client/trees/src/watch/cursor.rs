@@ -88,7 +88,8 @@ impl CursorFile {
             at_ns: cursor.at.0,
             next_ns: cursor.next.map(|next| next.0),
         };
-        let (place, locked) = (self.place.clone(), self.locked.clone());
+        let place = self.place.clone();
+        let locked = self.locked.clone();
         blocking(move || replace(&place, &mut locked.lock(), &stored)).await?.about(self.place.display())
     }
 }

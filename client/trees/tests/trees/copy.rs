@@ -23,8 +23,10 @@ fn photos(world: &World) -> PathBuf {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tree_is_copied_in_within_and_out() {
     let world = World::start().await;
-    let (photos, back) = (photos(&world), world.folder.path().join("back"));
-    let (plain, recursive) = (CopyOptions::new(), CopyOptions::new().recursive(true));
+    let photos = photos(&world);
+    let back = world.folder.path().join("back");
+    let plain = CopyOptions::new();
+    let recursive = CopyOptions::new().recursive(true);
     let failed = world.trees.put(vec![Input::from(&photos)], &path("/p"), &plain).await.unwrap_err();
     assert_eq!(failed.error().hint(), Some(&Hint::CopyRecursively));
 
@@ -56,7 +58,8 @@ async fn a_tree_is_copied_in_within_and_out() {
 async fn a_copy_continues_after_a_refusal() {
     let world = World::start().await;
     world.files(&["/d/a"]).await;
-    let (photos, keep) = (photos(&world), CopyOptions::new().no_clobber(true));
+    let photos = photos(&world);
+    let keep = CopyOptions::new().no_clobber(true);
     let sources = ["missing", "a", "below/b"].map(|name| Input::from(photos.join(name)));
     let failed = world.trees.put(sources.into(), &path("/d"), &keep).await.unwrap_err();
     assert_eq!((failed.error().kind(), failed.summary().files), (ErrorKind::Incomplete, 1));
@@ -73,7 +76,8 @@ async fn a_copy_continues_after_a_refusal() {
 async fn a_sync_copies_and_removes_what_differs() {
     let world = World::start().await;
     world.files(&["/p/a", "/p/old/x", "/p/kept.tmp"]).await;
-    let (source, destination) = (Location::Local(photos(&world)), Location::Cluster(path("/p")));
+    let source = Location::Local(photos(&world));
+    let destination = Location::Cluster(path("/p"));
     let options = SyncOptions::new().delete(true).exclude("*.tmp".parse().unwrap());
     let plan = Arc::new(Mutex::new(Vec::new()));
     let seen = plan.clone();
@@ -83,7 +87,9 @@ async fn a_sync_copies_and_removes_what_differs() {
         }
     });
     let planned = watched.sync(&source, &destination, &options.clone().dry_run(true)).await.unwrap();
-    let (add, update, remove) = (SyncChange::Add, SyncChange::Update, SyncChange::Remove);
+    let add = SyncChange::Add;
+    let update = SyncChange::Update;
+    let remove = SyncChange::Remove;
     let expected = [("below", add), ("a", update), ("link", add), ("below/b", add), ("old", remove)];
     assert_eq!(*plan.lock(), expected.map(|(path, change)| (path.to_owned(), change)));
     assert!(world.exists("/p/old/x").await && !world.exists("/p/below").await);
@@ -110,13 +116,15 @@ async fn a_sync_copies_and_removes_what_differs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sync_reads_local_files_whose_paths_are_too_long_for_the_kernel() {
     let world = World::start().await;
-    let (photos, name) = (photos(&world), "n".repeat(200));
+    let photos = photos(&world);
+    let name = "n".repeat(200);
     let deep = (0..25).fold(fs::File::open(&photos).unwrap(), |above, _| {
         mkdirat(&above, &name, Mode::RWXU).unwrap();
         openat(&above, &name, OFlags::DIRECTORY, Mode::empty()).unwrap().into()
     });
     openat(&deep, "file", OFlags::CREATE | OFlags::WRONLY, Mode::RWXU).unwrap();
-    let (source, destination) = (Location::Local(photos), Location::Cluster(path("/p")));
+    let source = Location::Local(photos);
+    let destination = Location::Cluster(path("/p"));
     let synced = world.trees.sync(&source, &destination, &SyncOptions::new()).await.unwrap();
     assert_eq!(synced.copied.files, 4);
     world.stop().await;

@@ -37,7 +37,9 @@ async fn a_purge_spares_the_snapshot_that_another_client_has_just_made() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purge_takes_only_what_is_deleted_old_enough_and_in_no_snapshot() {
     let world = World::start().await;
-    let (trees, all, recursive) = (&world.trees, PurgeOptions::new(), RemoveOptions::new().recursive(true));
+    let trees = &world.trees;
+    let all = PurgeOptions::new();
+    let recursive = RemoveOptions::new().recursive(true);
     world.files(&["/d/a", "/d/e/b", "/kept/f"]).await;
     let snapshot = trees.create_snapshot("before", &path("/kept"), &SnapshotOptions::new()).await.unwrap();
     trees.remove(&path("/d"), &recursive).await.unwrap();
@@ -67,7 +69,9 @@ async fn a_purge_takes_only_what_is_deleted_old_enough_and_in_no_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_policy_says_how_long_the_versions_of_a_name_are_kept() {
     let world = World::start().await;
-    let (trees, directory, file) = (&world.trees, path("/d"), path("/d/f"));
+    let trees = &world.trees;
+    let directory = path("/d");
+    let file = path("/d/f");
     world.files(&["/d/f"]).await;
     world.client.unlink(&file).await.unwrap();
     let mut history = trees.history(&file, Time::ZERO).await.unwrap();

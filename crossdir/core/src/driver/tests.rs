@@ -341,7 +341,8 @@ const TO: u64 = 1;
 #[test]
 fn moves_that_are_not_in_each_others_way_run_at_once() {
     let mut rig = Rig::new();
-    let (first, second) = (directory(3, 1), directory(4, 1));
+    let first = directory(3, 1);
+    let second = directory(4, 1);
     let one = rig.begin(move_directory(first));
     let other = rig.begin(move_directory(second));
     let one = read(&mut rig, one, &[directory(2, TO), directory(5, 5)]);
@@ -353,7 +354,9 @@ fn moves_that_are_not_in_each_others_way_run_at_once() {
 #[test]
 fn a_move_waits_for_one_of_its_ancestors_and_reads_again() {
     let mut rig = Rig::new();
-    let (first, second, third) = (directory(3, 1), directory(4, 1), directory(6, 1));
+    let first = directory(3, 1);
+    let second = directory(4, 1);
+    let third = directory(6, 1);
     let one = rig.begin(move_directory(first));
     let other = rig.begin(move_directory(second));
     let late = rig.begin(move_directory(third));
@@ -376,7 +379,8 @@ fn a_move_waits_for_one_of_its_ancestors_and_reads_again() {
 #[test]
 fn what_changed_while_it_was_read_is_read_again() {
     let mut rig = Rig::new();
-    let (first, second) = (directory(3, 1), directory(4, 1));
+    let first = directory(3, 1);
+    let second = directory(4, 1);
     let one = rig.begin(move_directory(first));
     let other = rig.begin(move_directory(second));
     let one = read(&mut rig, one, &[directory(2, TO)]);
@@ -410,7 +414,8 @@ fn a_loop_is_answered_once_it_is_recorded() {
 
 #[test]
 fn a_loop_above_the_new_parent_is_one_only_if_the_new_parent_is_still_there() {
-    let (target, above) = (directory(3, 1), directory(5, 5));
+    let target = directory(3, 1);
+    let above = directory(5, 5);
     let ends = [(above.0, CrossdirError::Loop), (InodeId::NULL.0, CrossdirError::NotFound)];
     for (owner_at_last, error) in ends {
         let mut rig = Rig::new();
@@ -430,7 +435,8 @@ fn a_loop_above_the_new_parent_is_one_only_if_the_new_parent_is_still_there() {
 #[test]
 fn what_was_cleared_goes_on_without_reading_and_before_what_was_not() {
     let mut rig = Rig::new();
-    let (first, second) = (directory(3, 1), directory(4, 1));
+    let first = directory(3, 1);
+    let second = directory(4, 1);
     let one = rig.begin(move_directory(first));
     let other = rig.begin(move_directory(second));
     let other = read(&mut rig, other, &[directory(2, TO)]);

@@ -96,7 +96,8 @@ impl Exchange {
 
     /// Continues with the owner of the directory just read, then with the other new parent, and then ends the check.
     fn climb(&mut self, mut check: Check, owner: Option<InodeId>) -> Next {
-        let (at, root) = (check.at, InodeId::ROOT);
+        let at = check.at;
+        let root = InodeId::ROOT;
         check.read.push(at);
         let refuse = |error: CrossdirError, what: InodeId| Some(refusal(error, what));
         let refusal = match owner {
@@ -219,7 +220,8 @@ impl Steps for Exchange {
 
     fn first(&mut self) -> Request {
         let mut parents = self.moved_directories().map(|(_, parent)| parent);
-        let (first, then) = (parents.next(), parents.next());
+        let first = parents.next();
+        let then = parents.next();
         drop(parents);
         match first {
             Some(at) => {
@@ -277,7 +279,8 @@ impl Steps for Exchange {
                 Next::Step(self.unlock())
             }
             (State::SettingOwners(at, rest), Outcome::Done { .. } | Outcome::Linked { .. }) => {
-                let (at, rest) = (*at, std::mem::take(rest));
+                let at = *at;
+                let rest = std::mem::take(rest);
                 self.go_on(at, rest)
             }
             // Continue, so that each name leads to one inode. fsck finds the wrong owner.

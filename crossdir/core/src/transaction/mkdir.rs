@@ -71,7 +71,8 @@ impl Mkdir {
     }
 
     fn discard(&self, first: InodeId) -> Request {
-        let (transaction, directory) = (self.transaction.0, first.0);
+        let transaction = self.transaction.0;
+        let directory = first.0;
         let step = match &self.new {
             New::One(_) => Op::DiscardDirectory(pb::DiscardDirectory { transaction, directory }),
             New::Path(op) => {
@@ -99,10 +100,12 @@ impl Steps for Mkdir {
     }
 
     fn first(&mut self) -> Request {
-        let (transaction, owner) = (self.transaction.0, self.parent.0);
+        let transaction = self.transaction.0;
+        let owner = self.parent.0;
         let step = match &self.new {
             New::One(op) => {
-                let (attributes, more) = (op.attributes, op.more.clone());
+                let attributes = op.attributes;
+                let more = op.more.clone();
                 Op::CreateDirectory(pb::CreateDirectory {
                     transaction,
                     owner,
@@ -137,7 +140,8 @@ impl Steps for Mkdir {
             }
             (State::Creating, Outcome::Refused(error, message)) => Next::Finish(refused(error, message)),
             (State::Linking(directory), Outcome::Linked { link, .. }) => {
-                let (inodes, created_at) = (self.inodes(*directory), link.created_at);
+                let inodes = self.inodes(*directory);
+                let created_at = link.created_at;
                 Next::Finish(reply(match self.new {
                     New::One(_) => Reply::Mkdir(pb::MkdirReply { inode: directory.0, created_at }),
                     New::Path(_) => {

@@ -163,7 +163,8 @@ impl Move {
     /// Continues with the owner of the directory just read, or ends the check.
     fn climb(&mut self, mut read: Vec<InodeId>, at: InodeId, owner: Option<InodeId>) -> Next {
         read.push(at);
-        let (target, root) = (self.target(), InodeId::ROOT);
+        let target = self.target();
+        let root = InodeId::ROOT;
         match owner {
             None => self.checked(read, Some(refusal(CrossdirError::NotDirectory, at))),
             Some(owner) if owner.is_null() => self.checked(read, Some(refusal(CrossdirError::NotFound, at))),
@@ -255,7 +256,8 @@ impl Steps for Move {
         let replaced = self.replaced();
         match (&mut self.state, outcome) {
             (State::Checking(read, at), Outcome::Attributes(attributes)) => {
-                let (read, at) = (std::mem::take(read), *at);
+                let read = std::mem::take(read);
+                let at = *at;
                 self.climb(read, at, attributes.parent.map(InodeId))
             }
             (State::Checking(read, at), Outcome::Refused(error, message)) => {
@@ -264,7 +266,8 @@ impl Steps for Move {
                 self.checked(ancestors, Some(refused(error, message)))
             }
             (State::LookingAgain(read, reply), Outcome::Attributes(attributes)) => {
-                let (read, reply) = (std::mem::take(read), reply.clone());
+                let read = std::mem::take(read);
+                let reply = reply.clone();
                 let gone = attributes.parent.is_some_and(|owner| InodeId(owner).is_null());
                 let not_found = || refusal(CrossdirError::NotFound, self.new_directory());
                 self.checked(read, Some(if gone { not_found() } else { reply }))

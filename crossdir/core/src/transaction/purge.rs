@@ -113,7 +113,8 @@ impl Steps for Purge {
     }
 
     fn next(&mut self, outcome: Outcome) -> Next {
-        let (transaction, directory) = (self.transaction.0, self.op.target);
+        let transaction = self.transaction.0;
+        let directory = self.op.target;
         match (&self.state, outcome) {
             (State::Locking, Outcome::Done { .. } | Outcome::Linked { .. }) => {
                 self.state = State::PurgingEdge;

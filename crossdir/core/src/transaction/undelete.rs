@@ -125,7 +125,8 @@ impl Undelete {
         if !self.target().is_directory() {
             return Next::Finish(answer);
         }
-        let (transaction, directory) = (self.transaction.0, self.op.target);
+        let transaction = self.transaction.0;
+        let directory = self.op.target;
         let step = if lives {
             self.state = State::Unlocking(answer);
             Op::UnlockDirectory(pb::UnlockDirectory { transaction, directory })

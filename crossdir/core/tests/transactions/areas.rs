@@ -80,7 +80,8 @@ impl Run {
             edges.iter().map(|(_, edge)| edge.target).filter(|&target| InodeId(target).is_directory());
         let directories = named.chain([ROOT]).collect::<Vec<_>>();
         let ((from, old), edge) = self.world.rng.pick(&edges).clone();
-        let (to, new) = (*self.world.rng.pick(&directories), self.name());
+        let to = *self.world.rng.pick(&directories);
+        let new = self.name();
         let is_file = !InodeId(edge.target).is_directory();
         match self.world.rng.below(10) {
             0 => self.begin(&mkdir(to, &new)),
@@ -104,7 +105,10 @@ impl Run {
                 self.begin(&exchange((from, &old), edge.target, (other, &name), row.target));
             }
             5 if is_file && InodeId(from).shard() == InodeId(to).shard() => {
-                let (old_directory, old_name, target, new_name) = (from, old, edge.target, new.into());
+                let old_directory = from;
+                let old_name = old;
+                let target = edge.target;
+                let new_name = new.into();
                 let op = pb::LocalMove {
                     old_directory,
                     old_name,

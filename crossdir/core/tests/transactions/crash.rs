@@ -44,7 +44,8 @@ fn plant(world: &mut World) -> Tree {
     world.settle();
     // Making the dead entries must not change what the seed draws later.
     let rng = world.rng.clone();
-    let (x, y) = (make(world, b, b"x"), make(world, b, b"y"));
+    let x = make(world, b, b"x");
+    let y = make(world, b, b"y");
     world.write(InodeId(y).shard(), put_small(y, b"z"));
     world.write(InodeId(y).shard(), unlink(y, b"z"));
     world.write(InodeId(a).shard(), put_small(a, b"k"));
@@ -274,7 +275,8 @@ fn mkdir_costs_what_the_design_says() {
 fn a_stuck_transaction_holds_up_only_those_that_conflict_with_it() {
     let mut world = World::new(1, Weather::default());
     let tree = plant(&mut world);
-    let (stuck_shard, b_shard) = (InodeId(tree.d).shard(), InodeId(tree.b).shard());
+    let stuck_shard = InodeId(tree.d).shard();
+    let b_shard = InodeId(tree.b).shard();
     assert_ne!(stuck_shard, b_shard, "the seed places them apart");
     world.cut.insert(stuck_shard.0);
     let stuck = world.begin(&rmdir(tree.a, b"d", tree.d), 1, 1).unwrap();
@@ -318,7 +320,8 @@ fn a_stuck_transaction_holds_up_only_those_that_conflict_with_it() {
 fn a_directory_that_is_moved_on_has_its_last_owner() {
     for wait in 1..20 {
         let mut world = World::new(wait, Weather::default());
-        let (a, b) = (make(&mut world, ROOT, b"a"), make(&mut world, ROOT, b"b"));
+        let a = make(&mut world, ROOT, b"a");
+        let b = make(&mut world, ROOT, b"b");
         // This directory is on a shard of its own, which the test cuts off.
         let apart =
             |d: u64| [a, b, ROOT].into_iter().all(|other| InodeId(other).shard() != InodeId(d).shard());

@@ -22,7 +22,8 @@ const NAMES: [&[u8]; 3] = [b"a", b"b", b"c"];
 /// The directories that a client can know: those that can be reached from the root, and removed ones.
 fn known(world: &World) -> Vec<u64> {
     let edges = world.edges();
-    let (mut reached, mut left) = (BTreeSet::from([ROOT]), vec![ROOT]);
+    let mut reached = BTreeSet::from([ROOT]);
+    let mut left = vec![ROOT];
     while let Some(directory) = left.pop() {
         let entries = edges.iter().filter(|((parent, _), _)| *parent == directory);
         left.extend(entries.map(|(_, edge)| edge.target).filter(|&target| reached.insert(target)));
@@ -95,7 +96,8 @@ fn plant(world: &mut World) {
     let files: Vec<_> = world.edges().into_iter().filter(|((_, name), _)| &name[..] == b"d").collect();
     let directories: Vec<u64> = world.owners().into_keys().collect();
     for (n, ((directory, name), edge)) in files.into_iter().enumerate() {
-        let (to, new) = (directories[n % directories.len()], format!("d{n}"));
+        let to = directories[n % directories.len()];
+        let new = format!("d{n}");
         let moved = to != directory;
         if moved {
             let _ = world.begin(
@@ -147,7 +149,8 @@ impl Call {
     fn of(world: &World, transaction: TransactionId, op: Op) -> Call {
         let answer = &world.answers[&transaction];
         let made = made(answer);
-        let (begun_at, answered_at) = (world.begun_at[&transaction], world.answered_at[&transaction]);
+        let begun_at = world.begun_at[&transaction];
+        let answered_at = world.answered_at[&transaction];
         Call { op, code: code(answer), made, begun_at, answered_at }
     }
 }
@@ -210,7 +213,8 @@ fn the_outcome_is_that_of_one_after_the_other() {
         let mut world = World::new(seed, Weather::default());
         world.shard(InodeId::ROOT.shard());
         plant(&mut world);
-        let (model, planted) = (Model::of(&world.shards), world.now);
+        let model = Model::of(&world.shards);
+        let planted = world.now;
         world.weather = storm(seed);
         let mut rng = Rng(seed ^ 0xfeed);
         let mut begun: Vec<(TransactionId, Op)> = Vec::new();

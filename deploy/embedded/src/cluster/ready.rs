@@ -81,7 +81,9 @@ impl Cluster {
         let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
         let buckets =
             self.common.more.buckets.iter().map(|bucket| bucket.address().to_string()).collect::<Vec<_>>();
-        let (id, secret, stop) = (self.id, self.common.secret.clone(), self.stop.clone());
+        let id = self.id;
+        let secret = self.common.secret.clone();
+        let stop = self.stop.clone();
         let ready = async move {
             let joined =
                 tokio::time::timeout(limit * 2, Registry::join(&addresses, Some(secret), Some(id), &stop));

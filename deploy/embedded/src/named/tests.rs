@@ -73,7 +73,8 @@ fn named(manifest: &Manifest, sites: &[Site], given: &[Site], replaced: &[BlockS
 #[test]
 fn disks_are_followed_and_added() {
     let named = |sites: [Site; 2], given: &[Site]| named(&manifest(), &sites, given, &[]);
-    let (a, b) = (|| disk("/a", 1), || disk("/b", 2));
+    let a = || disk("/a", 1);
+    let b = || disk("/b", 2);
     assert_eq!(named([a(), b()], &[b(), empty("/c")]), "/a Present, /b Present, /c New");
     assert_eq!(named([disk("/a", 2), disk("/b", 1)], &[]), "/b Present, /a Present");
     assert_eq!(named([disk("/a", 2), unmounted("/b")], &[]), "/b Missing, /a Present");

@@ -101,9 +101,11 @@ async fn no_lost_file_or_host_stops_three_replicas() {
 #[tokio::test(flavor = "multi_thread")]
 async fn disks_that_a_restore_has_taken_name_its_directory() {
     let directory = tempfile::tempdir().unwrap();
-    let (old, new) = (directory.path().join("old"), directory.path().join("new"));
+    let old = directory.path().join("old");
+    let new = directory.path().join("new");
     Cluster::start(config(&old, None)).await.unwrap().stop().await;
-    let (disk, cluster) = (old.join("disks/03"), ClusterId([7; 16]));
+    let disk = old.join("disks/03");
+    let cluster = ClusterId([7; 16]);
     OfflineDisk::open(&disk).unwrap().take_over(Owner { cluster, restores: 1 }).unwrap();
     fs::create_dir(&new).unwrap();
     write_restored(&new, cluster, &[disk]).unwrap();

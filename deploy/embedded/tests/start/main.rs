@@ -83,7 +83,8 @@ async fn three_hosts_start_stop_and_keep_their_number() {
     let data = directory.path().join("cluster");
     let listen = ([127, 0, 0, 1], eggs_testkit::reserve_ports([127, 0, 0, 1].into(), 3).port()).into();
     let mut cluster = Cluster::start(Config { listen, ..replicated(&data) }).await.unwrap();
-    let (id, addresses) = (cluster.id(), cluster.addresses().to_vec());
+    let id = cluster.id();
+    let addresses = cluster.addresses().to_vec();
     assert_eq!((addresses.len(), cluster.replicas(), cluster.disks()), (3, 3, 9));
     let ports: Vec<u16> = addresses.iter().map(std::net::SocketAddr::port).collect();
     assert_eq!([ports[0] + 1, ports[0] + 2], ports[1..]);

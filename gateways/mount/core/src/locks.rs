@@ -197,7 +197,8 @@ impl Locks {
         if call.action != Action::Wait || key.kind != LockKind::Fcntl {
             return false;
         }
-        let (mut waits, mut seen) = (Vec::from_iter(self.files.get(&key).zip(Some(call))), BTreeSet::new());
+        let mut waits = Vec::from_iter(self.files.get(&key).zip(Some(call)));
+        let mut seen = BTreeSet::new();
         while let Some((file, waiting)) = waits.pop() {
             for (owner, _) in file.holders.blockers(waiting).filter(|(owner, _)| seen.insert(*owner)) {
                 if owner == call.owner {

@@ -27,7 +27,8 @@ impl NodeId {
 
     /// The directory that has this [`number`], if it is the number of one.
     pub fn directory(self) -> Option<InodeId> {
-        let (shard, counter) = ((self.0 >> COUNTER_BITS) as u8, self.0 & ((1 << COUNTER_BITS) - 1));
+        let shard = (self.0 >> COUNTER_BITS) as u8;
+        let counter = self.0 & ((1 << COUNTER_BITS) - 1);
         let inode = InodeId::new(InodeType::Directory, ShardId(shard), counter);
         (number(inode, 0) == self).then_some(inode)
     }

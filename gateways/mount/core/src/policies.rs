@@ -97,7 +97,9 @@ mod tests {
 
     #[test]
     fn directories_above_are_asked_for_once() {
-        let (mut known, mut tree, mut now) = (KnownPolicies::default(), tree(), Duration::ZERO);
+        let mut known = KnownPolicies::default();
+        let mut tree = tree();
+        let mut now = Duration::ZERO;
         for (number, requests) in [(2, 3), (2, 0), (3, 1), (3, 0)] {
             assert_eq!(gather(&mut known, &tree, directory(number), now), (cells(8192), requests));
         }

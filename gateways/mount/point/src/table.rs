@@ -126,7 +126,8 @@ fn parse(line: &[u8]) -> Option<Mounted> {
 
 /// Blanks, tabs, newlines and backslashes stand there as `\040`.
 fn unescaped(field: &[u8]) -> Vec<u8> {
-    let (mut whole, mut rest) = (Vec::with_capacity(field.len()), field);
+    let mut whole = Vec::with_capacity(field.len());
+    let mut rest = field;
     while let Some((&first, after)) = rest.split_first() {
         let octal =
             after.get(..3).filter(|_| first == b'\\').and_then(|digits| std::str::from_utf8(digits).ok());

@@ -153,7 +153,8 @@ struct SnapshotFinder<'a> {
 impl SnapshotFinder<'_> {
     /// The mounted directory in a snapshot, if the two have something in common.
     async fn past(&mut self, snapshot: &Snapshot) -> Result<Option<Past>, ClientError> {
-        let (at, directory) = (snapshot.instant, snapshot.directory);
+        let at = snapshot.instant;
+        let directory = snapshot.directory;
         for when in [at, Time::ZERO] {
             let Some(root) = self.root(when).await? else { continue };
             let is_related = root == InodeId::ROOT

@@ -53,7 +53,9 @@ impl Mount {
         request: FileRequest,
         responder: Responder,
     ) {
-        let (what, stores, caller) = (request.about(), request.stores(), responder.caller);
+        let what = request.about();
+        let stores = request.stores();
+        let caller = responder.caller;
         let id = self.wait(responder, (what, node), WRITE_TIMEOUT);
         let mount = Arc::clone(self);
         self.spawn(async move {

@@ -46,7 +46,8 @@ impl Mount {
 
     /// Takes an fsync of a directory, or of a file that is not open for writing.
     pub fn ask_sync(self: &Arc<Self>, node: NodeId, responder: Responder) {
-        let (id, mount) = (self.wait(responder, ("fsync", node), WRITE_TIMEOUT), Arc::clone(self));
+        let id = self.wait(responder, ("fsync", node), WRITE_TIMEOUT);
+        let mount = Arc::clone(self);
         self.spawn(async move { mount.respond(id, mount.sync_queues().await.map(|()| Reply::Done)) });
     }
 

@@ -46,7 +46,8 @@ impl Connection {
         let notes = File::from(rustix::fs::memfd_create("eggsfs", MemfdFlags::CLOEXEC)?);
         let (incarnation, Offer { minor, flags }) = (Incarnation::default(), offer);
         notes.write_all_at(format!("{:05} {minor} {flags} {number} {terms}", incarnation.0).as_bytes(), 0)?;
-        let (number, terms) = (number.to_owned(), terms.to_owned());
+        let number = number.to_owned();
+        let terms = terms.to_owned();
         Ok(Connection { device: device.into(), notes, incarnation, offer, number, terms })
     }
 
@@ -55,13 +56,15 @@ impl Connection {
         let is_device = |file: &File| file.metadata().is_ok_and(|found| found.file_type().is_char_device());
         let (mut devices, mut others): (Vec<_>, Vec<_>) =
             kept.into_iter().map(File::from).partition(is_device);
-        let (device, notes) = (devices.pop()?, others.pop()?);
+        let device = devices.pop()?;
+        let notes = others.pop()?;
         let mut text = vec![0; NOTES_BYTES_MAX];
         let length = notes.read_at(&mut text, 0).ok()?;
         let mut words = std::str::from_utf8(&text[..length]).ok()?.splitn(5, ' ');
         let incarnation = Incarnation(words.next()?.parse().ok()?);
         let offer = Offer { minor: words.next()?.parse().ok()?, flags: words.next()?.parse().ok()? };
-        let (number, terms) = (words.next()?.to_owned(), words.next()?.to_owned());
+        let number = words.next()?.to_owned();
+        let terms = words.next()?.to_owned();
         Some(Connection { device, notes, incarnation, offer, number, terms })
     }
 

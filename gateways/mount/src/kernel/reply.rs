@@ -73,7 +73,8 @@ impl Responder {
 
     /// Counts the request before it is answered, so a program that has its answer finds it in the metrics.
     fn end(self, errno: Option<Errno>) -> Slot {
-        let (op, took) = (self.op, self.received_at.elapsed());
+        let op = self.op;
+        let took = self.received_at.elapsed();
         count(op, errno);
         histogram!("eggs_mount_request_seconds", "op" => op).record(took);
         tracing::trace!(parent: &self.span, errno = errno.map(Errno::name), ?took, "answered");

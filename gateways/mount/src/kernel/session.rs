@@ -52,7 +52,8 @@ impl Session {
         options: &Options,
     ) -> io::Result<(Session, bool)> {
         let kernel = Kernel::new(mount, Incarnation::default());
-        let (ended, offer) = (kernel.ended.clone(), Arc::clone(&kernel.offer));
+        let ended = kernel.ended.clone();
+        let offer = Arc::clone(&kernel.offer);
         let more = kernel.mount.more;
         let config = config(options, more);
         let session = if is_guarded(mountpoint)? {
@@ -68,8 +69,8 @@ impl Session {
         };
         let mounted =
             Mounted::at(mountpoint)?.ok_or_else(|| io::Error::other("it was unmounted immediately"))?;
-        let (device, offer) =
-            (session.as_fd().try_clone_to_owned()?, offer.get().copied().unwrap_or_default());
+        let device = session.as_fd().try_clone_to_owned()?;
+        let offer = offer.get().copied().unwrap_or_default();
         let connection = Connection::new(device, offer, mounted.device(), terms)?;
         let can_be_kept = offer.has_generations() && read_from_clone(&session, &connection).is_ok();
         if !can_be_kept {
@@ -99,7 +100,8 @@ impl Session {
         connection: Connection,
         ended: CancellationToken,
     ) -> io::Result<Session> {
-        let (channel, connection) = (session.as_fd().as_raw_fd(), Arc::new(connection));
+        let channel = session.as_fd().as_raw_fd();
+        let connection = Arc::new(connection);
         Ok(Session { session: ManuallyDrop::new(session.spawn()?), ended, connection, channel })
     }
 

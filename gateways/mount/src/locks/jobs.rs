@@ -114,7 +114,8 @@ impl Mount {
 
     /// The nodes through which programs of this host write the file itself.
     fn written_nodes(&self, key: Key) -> Vec<NodeId> {
-        let (mut nodes, names) = (self.writable.nodes(), self.names());
+        let mut nodes = self.writable.nodes();
+        let names = self.names();
         nodes.retain(|node| names.lockable(*node).is_some_and(|file| file.identity == key.identity));
         nodes
     }
@@ -134,7 +135,8 @@ impl Mount {
 
     /// Those of them that may have changes which were made under the lock. Other writers must not be shown half-way (MT-1).
     fn written_under(&self, key: Key) -> Vec<NodeId> {
-        let (mut nodes, last) = (self.covered(key), self.locked_file(key).last_handle);
+        let mut nodes = self.covered(key);
+        let last = self.locked_file(key).last_handle;
         nodes.retain(|node| last.is_some_and(|last| self.names().is_written_since(*node, last)));
         nodes
     }
@@ -183,7 +185,8 @@ impl Mount {
     /// Removes a file that a lock covers. A database commits by removing its journal, so a late request must not remove the journal of
     /// the next holder, and must not be acknowledged.
     pub async fn remove_covered(&self, place: &NameInDir) -> Result<Option<Time>, Failure> {
-        let (directory, known) = (self.cluster.directory(place.directory)?, self.names().version_at(place));
+        let directory = self.cluster.directory(place.directory)?;
+        let known = self.names().version_at(place);
         let removed = match known {
             Some(version) => Some(directory.unlink_expected(&place.name, version).await),
             None => None,

@@ -50,7 +50,9 @@ impl Mount {
         key: Key,
         area: u64,
     ) -> Result<Option<Arc<Lease>>, ClientError> {
-        let (client, leases, shard) = (&self.cluster.client, &self.locks().leases, shard_of(key.identity));
+        let client = &self.cluster.client;
+        let leases = &self.locks().leases;
+        let shard = shard_of(key.identity);
         let mut slot = leases.by_shard[usize::from(shard.0)].lock().await;
         slot.retain(|_, lease| !lease.has_ended());
         if !slot.contains_key(&area)

@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn a_backlog_ages_only_while_no_request_is_taken() {
-        let (mut backlog, start) = (Backlog::default(), Instant::now());
+        let mut backlog = Backlog::default();
+        let start = Instant::now();
         for (second, taken, age) in [
             (0, None, 0),
             (60, Some(5), 0),

@@ -105,7 +105,8 @@ async fn record_login(mount: &Mount) {
 }
 
 async fn at_intervals(mount: &Mount, first: &MountReport) {
-    let (mut is_listed, mut changes) = (true, mount.writable.shared.warnings.subscribe());
+    let mut is_listed = true;
+    let mut changes = mount.writable.shared.warnings.subscribe();
     let mut roots = mount.cluster.shown.subscribe();
     loop {
         let mut warnings = changes.borrow_and_update().clone();

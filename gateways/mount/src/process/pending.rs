@@ -66,7 +66,8 @@ impl PendingMount {
                 prepared => drop(prepared?),
             },
         }
-        let (manager, stop) = (Arc::clone(&pending.manager), stop.clone());
+        let manager = Arc::clone(&pending.manager);
+        let stop = stop.clone();
         // This task is not joined: it waits as long as the process lives.
         tokio::spawn(async move {
             stop.run_until_cancelled(manager.asked_to_end()).await;
@@ -79,7 +80,8 @@ impl PendingMount {
     /// Takes what the service manager has kept, and does not look at the place.
     pub(crate) fn unchecked(mountpoint: &Path, mut manager: ServiceManager) -> PendingMount {
         let former = Connection::of(std::mem::take(&mut manager.kept));
-        let (mountpoint, manager) = (mountpoint.to_owned(), Arc::new(manager));
+        let mountpoint = mountpoint.to_owned();
+        let manager = Arc::new(manager);
         PendingMount { mountpoint, manager, former, record: None, health: Arc::default() }
     }
 
@@ -117,7 +119,8 @@ impl PendingMount {
             return Ok(None);
         }
         let terms = terms(mount.cluster.client.cluster_id(), options, mount.more);
-        let (incarnation, was_mounted) = (self.next_incarnation(&terms, options), self.former.is_some());
+        let incarnation = self.next_incarnation(&terms, options);
+        let was_mounted = self.former.is_some();
         let session = match self.former.take().zip(incarnation) {
             Some((mut connection, incarnation)) => {
                 connection.begin_incarnation(incarnation)?;

@@ -111,7 +111,8 @@ impl Record {
     pub fn create(mountpoint: &Path, device: &str) -> io::Result<Record> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder()?)?;
         // Now it is there, and is looked at: another user may have been faster.
-        let (folder, pid) = (folder()?, std::process::id());
+        let folder = folder()?;
+        let pid = std::process::id();
         let path = folder.join(format!("{pid}-{device}"));
         let new = path.with_extension("new");
         // It gets its name once it is locked, so the process of a record that is not locked has ended.
@@ -162,7 +163,8 @@ impl Record {
     }
 
     fn write(&self, waiting: usize, errors: u64, last_error: Option<&str>, end: &str) -> io::Result<()> {
-        let (pid, version) = (std::process::id(), env!("CARGO_PKG_VERSION"));
+        let pid = std::process::id();
+        let version = env!("CARGO_PKG_VERSION");
         let [last_error, end] =
             [last_error.unwrap_or_default(), end].map(|text| text.replace(char::is_control, " "));
         let mut text = Vec::new();
@@ -231,7 +233,8 @@ impl Running {
     /// What people should know of the mount.
     pub fn warnings(&self) -> MountWarnings {
         let text = std::fs::read_to_string(self.path.with_extension(WARNINGS)).unwrap_or_default();
-        let (mut lines, mut warnings) = (text.lines(), MountWarnings::default());
+        let mut lines = text.lines();
+        let mut warnings = MountWarnings::default();
         warnings.closers_unknown = lines.next() == Some("true");
         warnings.unfinished_count = lines.next().and_then(|count| count.parse().ok()).unwrap_or(0);
         warnings.unfinished = lines.map(str::to_owned).collect();
@@ -295,7 +298,8 @@ impl Running {
     }
 
     fn read(file: File, path: &Path) -> io::Result<Option<Running>> {
-        let (mut text, mut record) = (Vec::new(), &file);
+        let mut text = Vec::new();
+        let mut record = &file;
         record.rewind()?;
         record.take(BYTES_MAX).read_to_end(&mut text)?;
         Ok(parse(&text, file, path))
@@ -305,8 +309,12 @@ impl Running {
 fn parse(text: &[u8], file: File, path: &Path) -> Option<Running> {
     let mut lines = text.splitn(7, |&byte| byte == b'\n');
     let mut line = || Some(String::from_utf8_lossy(lines.next()?).into_owned());
-    let (pid, version, waiting, errors) = (line()?, line()?, line()?, line()?);
-    let (last_error, end) = (line()?, line()?);
+    let pid = line()?;
+    let version = line()?;
+    let waiting = line()?;
+    let errors = line()?;
+    let last_error = line()?;
+    let end = line()?;
     Some(Running {
         pid: pid.parse().ok()?,
         version,

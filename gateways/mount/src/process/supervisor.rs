@@ -74,7 +74,8 @@ pub async fn keep_running(
         return supervisor.watch(&mut first).await;
     }
     ready(&said)?;
-    let (mut process, mut starts) = (first, VecDeque::from([Instant::now()]));
+    let mut process = first;
+    let mut starts = VecDeque::from([Instant::now()]);
     loop {
         let status = supervisor.watch(&mut process).await?;
         if status.success() || status.code() == Some(LOST.into()) || process.is_stopping {
@@ -159,7 +160,8 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
             let copies = self.held.descriptors()?;
             let kept: Vec<_> = copies.iter().map(OwnedFd::as_fd).collect();
             manager::send(socket.as_fd(), KEEP, &kept)?;
-            let (socket, mut command) = (manager::listen(socket)?, (self.command)(program)?);
+            let socket = manager::listen(socket)?;
+            let mut command = (self.command)(program)?;
             if program == Path::new(RUNNING) {
                 command.arg0(&self.program);
             }
@@ -281,7 +283,8 @@ mod tests {
             let script = format!(
                 "echo x >>{file}; echo ready; exec >&-; [ $(wc -l <{file}) = 2 ] || kill -9 $$; exit {code}"
             );
-            let (stop, mut said) = (CancellationToken::new(), Vec::new());
+            let stop = CancellationToken::new();
+            let mut said = Vec::new();
             let ready = |bytes: &[u8]| {
                 said = bytes.to_vec();
                 Ok(())

@@ -190,7 +190,8 @@ impl Pieces {
 }
 
 fn fetch(reader: FileReader, range: Range<u64>, part: Part) -> Piece {
-    let (offset, length) = (range.start, range.end - range.start);
+    let offset = range.start;
+    let length = range.end - range.start;
     let fetching = async move {
         let read = reader.read_chunks(offset, length as usize).await;
         read.inspect(|_| counter!("eggs_mount_read_ahead_bytes_total").increment(length))

@@ -34,7 +34,8 @@ impl Mount {
             return Err(Errno::OPNOTSUPP);
         }
         let (parts, sources) = self.parts(from, range.clone()).await?;
-        let (plan, mut copied) = (Plan::new(parts), 0);
+        let plan = Plan::new(parts);
+        let mut copied = 0;
         for step in plan.steps(BORROWED_BYTES_MIN) {
             let end = step.end() - range.start;
             let to = offset.saturating_add(copied)..offset.saturating_add(end);

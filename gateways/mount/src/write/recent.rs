@@ -31,8 +31,8 @@ impl RecentChunks {
     /// `range` lies within the version.
     pub async fn read(&self, version: &FileReader, range: &Range<u64>) -> Result<Bytes> {
         let start = range.start - range.start % CHUNK_BYTES;
-        let (key, within) =
-            ((version.inode(), start), (range.start - start) as usize..(range.end - start) as usize);
+        let key = (version.inode(), start);
+        let within = (range.start - start) as usize..(range.end - start) as usize;
         let is_within = range.end <= version.size().min(start + CHUNK_BYTES);
         let (reads, mut whole) = if is_within { self.count_read(key) } else { (0, None) };
         if reads == KEPT_FROM_READ {

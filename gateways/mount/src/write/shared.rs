@@ -185,7 +185,8 @@ impl Shared {
             lost.retain(|lost| lost != file);
         }
         self.warnings.send_modify(|warnings| {
-            let (paths, path) = (&mut warnings.unfinished, mount_text(path.as_bytes()));
+            let paths = &mut warnings.unfinished;
+            let path = mount_text(path.as_bytes());
             paths.retain(|known| *known != path);
             paths.push(path);
             paths.drain(..paths.len().saturating_sub(UNFINISHED_MAX));
@@ -311,7 +312,8 @@ impl Shared {
     }
 
     async fn policies(&self, inode: InodeId) -> Result<Policies, ClientError> {
-        let (mut lineage, mut again) = (Lineage::of(inode), true);
+        let mut lineage = Lineage::of(inode);
+        let mut again = true;
         loop {
             let missing = self.policies.lock().add_to(&mut lineage, self.started.elapsed());
             let Some(missing) = missing else { break };
@@ -325,7 +327,8 @@ impl Shared {
                 }
                 asked => asked?,
             };
-            let (own, parent) = (metadata.policies.unwrap_or_default(), metadata.parent.unwrap_or_default());
+            let own = metadata.policies.unwrap_or_default();
+            let parent = metadata.parent.unwrap_or_default();
             lineage.add_with(&own, parent);
             self.learn(missing, own, parent);
         }

@@ -186,7 +186,8 @@ impl Sources {
         }
         let mut whole = BytesMut::new();
         for part in parts {
-            let (at, length) = (part.source.at, (part.range.end - part.range.start) as usize);
+            let at = part.source.at;
+            let length = (part.range.end - part.range.start) as usize;
             if part.source.origin == Origin::Zeros {
                 whole.resize(whole.len() + length, 0);
                 continue;

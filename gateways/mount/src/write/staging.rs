@@ -234,7 +234,8 @@ impl Stage {
     }
 
     fn write_to(&self, file: &File, at: u64, data: &[u8]) -> io::Result<()> {
-        let (total, most) = (&self.staging.on_disk, data.len() as u64);
+        let total = &self.staging.on_disk;
+        let most = data.len() as u64;
         if !charge(total, most, self.staging.limit) {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -365,7 +366,8 @@ mod tests {
     async fn all_stages_share_a_limit() {
         let directory = tempfile::tempdir().unwrap();
         let staging = Staging::new(directory.path().to_owned(), 1 << 20, GRACE);
-        let (one, other) = (staging.stage(), staging.stage());
+        let one = staging.stage();
+        let other = staging.stage();
         let data = Bytes::from(vec![7; 700 << 10]);
         one.write(0, data.clone()).await.unwrap();
         let full = other.write(0, data.clone()).await.unwrap_err();

@@ -134,7 +134,8 @@ impl Task {
         reader: Option<FileReader>,
         moved: Activity,
     ) -> Task {
-        let (shared, attributes) = (&mount.writable.shared, file.found.attributes);
+        let shared = &mount.writable.shared;
+        let attributes = file.found.attributes;
         let version = Version { inode: attributes.inode, size: attributes.size };
         Task {
             core: match version.inode {
@@ -453,7 +454,8 @@ impl Task {
             Ok(None) => return self.later.push(Command::Read { range, answer }),
             Err(errno) => return reply(answer, Err(errno)),
         };
-        let (sources, file) = (self.sources.clone(), self.place.name.clone());
+        let sources = self.sources.clone();
+        let file = self.place.name.clone();
         let shared = Arc::clone(&self.shared);
         // Others need not wait for the cluster.
         self.shared.tasks.spawn(async move {
@@ -477,7 +479,8 @@ impl Task {
         let closer = match look {
             Look::Nothing => None,
             Look::Process | Look::Descriptors => {
-                let (closers, opener) = (&self.shared.closers, self.core.opener(handle));
+                let closers = &self.shared.closers;
+                let opener = self.core.opener(handle);
                 let opener = opener.map_or(0, |opener| opener.thread);
                 let question = CloseQuery { thread, opener, file: self.node.0, look };
                 Some(if !self.core.is_changed() && closers.lives(thread) {
@@ -503,7 +506,8 @@ impl Task {
 
     /// Moves on to a version of another mount, if the file is still what that has replaced.
     async fn follow(&mut self, from: InodeId, to: InodeInfo) -> Option<Hidden> {
-        let (inode, size) = (to.attributes.inode, to.attributes.size);
+        let inode = to.attributes.inode;
+        let size = to.attributes.size;
         if self.version() == from {
             let (sender, hidden) = oneshot::channel();
             self.hidden = Some(hidden);

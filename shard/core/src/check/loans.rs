@@ -80,7 +80,9 @@ impl Checker<'_> {
         for &lender in lenders {
             sizes.insert(lender, self.lender(InodeId(lender), file, sums.published_at)?.unwrap_or(u64::MAX));
         }
-        let (mut found, mut has_gap, mut wrong) = (pb::Composition::default(), false, None);
+        let mut found = pb::Composition::default();
+        let mut has_gap = false;
+        let mut wrong = None;
         let mut unused = lenders.iter().copied().collect::<BTreeSet<_>>();
         for (_, value) in self.view.first_rows(schema::PIECES, file.0, pieces::ROWS_MAX + 1)? {
             let row = pb::PiecesRow::decode(value).unwrap_or_default();

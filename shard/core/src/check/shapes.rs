@@ -31,8 +31,8 @@ impl Checker<'_> {
             let counted = |key: Vec<u8>| -> Result<u64, TableError> {
                 Ok(self.look::<pb::SpanCountRow>(&key)?.map_or(0, |row| row.spans))
             };
-            let (all, own) =
-                (counted(schema::count_key(&subject))?, counted(schema::listed_key(&subject, file))?);
+            let all = counted(schema::count_key(&subject))?;
+            let own = counted(schema::listed_key(&subject, file))?;
             let spans = spans.unsigned_abs();
             if all < spans || subject.is_listed() && own != spans {
                 self.find(

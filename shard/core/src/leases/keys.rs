@@ -134,7 +134,8 @@ impl Context<'_, '_> {
         name: &[u8],
         new: Option<&pb::KeyRow>,
     ) -> Result<(), TableError> {
-        let (key, version_key) = (schema::named_key(directory, name), schema::keys_version_key(directory));
+        let key = schema::named_key(directory, name);
+        let version_key = schema::keys_version_key(directory);
         let existed = self.tx.get(&key)?.is_some();
         let meta = self.change_meta();
         meta.keys = meta.keys + u32::from(new.is_some()) - u32::from(existed);

@@ -29,7 +29,8 @@ pub(crate) fn set(context: &mut Context<'_, '_>, op: &pb::SetLock) -> Answer {
     let before: LocksRow = schema::get(&*context.tx, &schema::locks_key(file))?.unwrap_or_default();
     let claim =
         LockClaim { lease: op.lease, range: Some(range), lingers: lease.lingers, ..Default::default() };
-    let (mut row, mut turn) = (before.clone(), None);
+    let mut row = before.clone();
+    let mut turn = None;
     queue::drop_lapsed(&mut row, context.time);
     match action {
         LockAction::Try | LockAction::Wait => {
@@ -46,7 +47,8 @@ pub(crate) fn set(context: &mut Context<'_, '_>, op: &pb::SetLock) -> Answer {
     let is_new = leases(&row).contains(&op.lease) && !leases(&before).contains(&op.lease);
     bounded(lease.files + u32::from(is_new), LEASE_FILES_MAX, "locked files under one lease")?;
 
-    let (mut reply, mut told) = (pb::LockReply::default(), BTreeSet::new());
+    let mut reply = pb::LockReply::default();
+    let mut told = BTreeSet::new();
     match turn {
         Some(Turn::Granted(granted)) => {
             (reply.number, reply.first) = (context.time.0, granted.first);
@@ -171,7 +173,8 @@ impl Context<'_, '_> {
             told.extend((called && !asked.called).then_some(asked.lease));
             asked.called = called;
         }
-        let (had, have) = (leases(before), leases(&row));
+        let had = leases(before);
+        let have = leases(&row);
         for &id in (&had ^ &have).union(&told) {
             let mut lease: pb::LeaseRow = named(&*self.tx, &schema::lease_key(id))?;
             lease.files = lease.files + u32::from(have.contains(&id)) - u32::from(had.contains(&id));

@@ -54,7 +54,8 @@ pub(super) fn fit<'a>(
 /// The turn of each queued request.
 pub(super) fn turns(row: &LocksRow, now: Time) -> Vec<Turn> {
     let holders: BTreeSet<u64> = row.held.iter().map(|held| held.lease).collect();
-    let (mut taken, mut waiting) = (row.held.clone(), Vec::new());
+    let mut taken = row.held.clone();
+    let mut waiting = Vec::new();
     let turn = |asked: &LockClaim| {
         // A holder never yields, since the earlier request may be waiting for it.
         let yields =

@@ -21,7 +21,8 @@ pub(crate) fn take(context: &mut Context<'_, '_>, op: pb::TakeReaderLease) -> An
     }
     bounded(context.meta().reader_leases + 1, READER_LEASES_MAX, "readers on one shard")?;
     context.change_meta().reader_leases += 1;
-    let (lease, user) = (context.time.0, context.user);
+    let lease = context.time.0;
+    let user = context.user;
     let row = pb::LeaseRow { holder, user, reader_token: token, ..Default::default() };
     context.put(schema::lease_key(lease), &row)?;
     context.effects.push(Effect::ReaderBegan { lease, token, user });

@@ -40,7 +40,8 @@ fn count_after(
 ) -> Result<Option<Bytes>, TableError> {
     for tag in [schema::LIVING, schema::DEAD] {
         let first = schema::id_key(tag, directory.0);
-        let (to, from) = (prefix_end(&first), after(cursor).max(first));
+        let to = prefix_end(&first);
+        let from = after(cursor).max(first);
         let rows = context.tx.page(&from, &to, ROWS)?;
         rows.iter().try_for_each(|row| count(context, row))?;
         if let Some((last, _)) = rows.get(ROWS - 1) {

@@ -14,7 +14,8 @@ use crate::publish::expect;
 use crate::{areas, schema};
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::HardLink) -> Answer {
-    let (file, to) = (context.local(op.file)?, InodeId(op.new_directory));
+    let file = context.local(op.file)?;
+    let to = InodeId(op.new_directory);
     if file.is_directory() {
         return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
     }
@@ -80,8 +81,8 @@ fn first_link(
     };
     let link = new_link(context, file, directory, anchor, &mut row)?;
     context.put(schema::file_key(file), &pb::FileRow { anchor: anchor.0, ..version })?;
-    let (came_from, went_to) =
-        (context.other_name(directory, &op.name), context.other_name(anchor, ANCHORED));
+    let came_from = context.other_name(directory, &op.name);
+    let went_to = context.other_name(anchor, ANCHORED);
     context.unlink(directory, &op.name, &edge, false, context.time, went_to)?;
     context.link(anchor, ANCHORED, file, None, came_from)?;
     context.link(directory, &op.name, link, None, None)?;
@@ -101,8 +102,8 @@ fn new_link(
     row: &mut pb::DirectoryRow,
 ) -> Result<InodeId, Stop> {
     let links = row.links.checked_add(1).ok_or_else(|| ShardError::TooLarge.with("too many links"))?;
-    let (link, now) =
-        (context.new_inode(file.kind().unwrap_or(InodeType::File))?.for_links(), context.time.0);
+    let link = context.new_inode(file.kind().unwrap_or(InodeType::File))?.for_links();
+    let now = context.time.0;
     (row.links, row.named_links, row.changed_at) = (links, row.named_links.saturating_add(1), now);
     let own = pb::FileRow {
         anchor: anchor.0,

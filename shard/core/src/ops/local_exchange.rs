@@ -8,7 +8,8 @@ use crate::context::{Answer, Context, linked};
 use crate::publish::expect;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::LocalExchange) -> Answer {
-    let (target, other_target) = (movable(op.target)?, movable(op.other_target)?);
+    let target = movable(op.target)?;
+    let other_target = movable(op.other_target)?;
     different(op.directory, op.other_directory)?;
     let (directory, row) = context.directory(op.directory)?;
     let edge = context.free_edge(directory, &op.name, TransactionId(0))?;

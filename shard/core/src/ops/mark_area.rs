@@ -20,7 +20,8 @@ use crate::schema::{self, Key};
 const ROWS: usize = 256;
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::MarkArea) -> Answer {
-    let (inode, mut reply) = (context.local(op.inode)?, pb::MarkAreaReply::default());
+    let inode = context.local(op.inode)?;
+    let mut reply = pb::MarkAreaReply::default();
     if op.area == 0 {
         return Err(ShardError::Malformed.with("area 0").into());
     }
@@ -140,7 +141,8 @@ fn page(view: &dyn Table, directory: InodeId, cursor: &[u8]) -> Result<(Vec<Row>
     let mut rows = Vec::new();
     for tag in [schema::LIVING, schema::DEAD] {
         let first = schema::id_key(tag, directory.0);
-        let (to, from) = (prefix_end(&first), after(cursor).max(first));
+        let to = prefix_end(&first);
+        let from = after(cursor).max(first);
         if from < to && rows.len() < ROWS {
             rows.extend(view.page(&from, &to, ROWS - rows.len())?);
         }

@@ -12,7 +12,9 @@ use crate::context::{Answer, Context, done, local_directory};
 use crate::{schema, totals};
 
 pub(crate) fn count_in(context: &mut Context<'_, '_>, op: &pb::CountIn) -> Answer {
-    let (inode, counted_in, counted_since) = (context.local(op.inode)?, op.directory, op.since);
+    let inode = context.local(op.inode)?;
+    let counted_in = op.directory;
+    let counted_since = op.since;
     let directory = InodeId(counted_in);
     if !directory.is_directory() || directory == inode || inode == InodeId::ROOT || inode.is_anchor() {
         return Err(ShardError::Malformed.with(format_args!("{inode} in {directory}")).into());
@@ -30,7 +32,8 @@ pub(crate) fn count_in(context: &mut Context<'_, '_>, op: &pb::CountIn) -> Answe
     let key = schema::file_key(inode);
     let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? else {
         // It was purged, or its shard has lost it. Its directory must not wait for ever.
-        let (totals, version) = (Some(pb::Totals::of(inode, 0)), context.time.0);
+        let totals = Some(pb::Totals::of(inode, 0));
+        let version = context.time.0;
         let report = pb::TotalsReport { inode: inode.0, totals, version, ..Default::default() };
         return Ok(Reply::Totals(pb::TotalsReport { counted_in, counted_since, ..report }));
     };
@@ -43,7 +46,8 @@ pub(crate) fn count_in(context: &mut Context<'_, '_>, op: &pb::CountIn) -> Answe
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::TellTotals) -> Answer {
     let report = op.report.unwrap_or_default();
-    let (directory, child) = (local_directory(context.shard, report.counted_in)?, InodeId(report.inode));
+    let directory = local_directory(context.shard, report.counted_in)?;
+    let child = InodeId(report.inode);
     if context.tx.get(&schema::directory_key(directory))?.is_none() {
         return done();
     }
@@ -51,7 +55,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: pb::TellTotals) -> Answer
     let row = context.child(directory, child)?.filter(|_| !directory.is_anchor());
     // A locked entry has no row. So that readers find it, its change counts as one of the directory's own names.
     let is_own = !child.is_directory() || row.is_none();
-    let (now, totals) = (context.time.0, report.totals.unwrap_or_default());
+    let now = context.time.0;
+    let totals = report.totals.unwrap_or_default();
     let is_new = |row: &pb::ChildRow| row.since <= report.counted_since && row.version < report.version;
     if let Some(row) = row.filter(is_new) {
         if row.version == 0 {

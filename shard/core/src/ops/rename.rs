@@ -19,8 +19,8 @@ pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::Rename) -> Answer {
     let target = InodeId(edge.target);
     let old = context.replaceable(directory, &op.new_name, target, op.replace, TransactionId(0))?;
     // The inode lives on under its new name.
-    let (came_from, went_to) =
-        (context.other_name(directory, &op.old_name), context.other_name(directory, &op.new_name));
+    let came_from = context.other_name(directory, &op.old_name);
+    let went_to = context.other_name(directory, &op.new_name);
     context.unlink(directory, &op.old_name, &edge, false, context.time, went_to)?;
     let version = context.state_after_rename(op, &edge, old.as_ref());
     let new = pb::EdgeRow { target: target.0, came_from, version, ..Default::default() };

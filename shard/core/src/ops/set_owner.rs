@@ -34,7 +34,8 @@ pub(crate) fn leave(context: &Context<'_, '_>, row: &mut pb::DirectoryRow) {
     if !context.has_past() {
         return;
     }
-    let (directory, until) = (row.owner, context.time.0);
+    let directory = row.owner;
+    let until = context.time.0;
     row.was_in.retain(|was| was.directory != directory);
     if row.was_in.len() >= FORMER_PARENTS_MAX {
         // Which directories the oldest were is forgotten. That there were some is not: the collector has to leave what they keep.

@@ -13,7 +13,8 @@ use crate::context::{Answer, Context, done, read_meta};
 
 pub(crate) fn apply(context: &mut Context<'_, '_>, op: &pb::SkipNumbers) -> Answer {
     let gives_numbers = context.has_past() && context.shard == GIVES_NUMBERS;
-    let (now, meta) = (context.time, context.change_meta());
+    let now = context.time;
+    let meta = context.change_meta();
     if meta.level >= LEVEL_LOANS {
         meta.loans_unsure_since = now.0.max(1);
     }

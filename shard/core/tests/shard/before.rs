@@ -27,7 +27,8 @@ fn xattr(name: &'static str, value: &'static str) -> pb::ExtendedAttribute {
 /// Each old command that has new effects from level 2 on.
 fn sample() -> Shard {
     let mut shard = Shard::default();
-    let (directory, other) = (shard.mkdir(1, ROOT, "d"), shard.mkdir(2, ROOT, "e"));
+    let directory = shard.mkdir(1, ROOT, "d");
+    let other = shard.mkdir(2, ROOT, "e");
     shard.put(directory, "f", b"one");
     let file = shard.put(directory, "f", b"two");
     for inode in [file, directory] {
@@ -67,7 +68,9 @@ fn sample() -> Shard {
     // What a step is refused with is remembered in words.
     let root = pb::SetOwner { transaction: 4, directory: ROOT, owner: directory };
     assert_eq!(shard.one(Op::SetOwner(root)).1, Err(ShardError::IsRoot));
-    let (transaction, owner, removed) = (5, directory, false);
+    let transaction = 5;
+    let owner = directory;
+    let removed = false;
     shard.ok(Op::LockDirectory(pb::LockDirectory { transaction, directory: other, owner, removed }));
     shard.ok(Op::UnlinkEdge(pb::UnlinkEdge {
         transaction,

@@ -114,7 +114,8 @@ fn an_order_takes_only_what_was_dead_for_the_grace_when_the_snapshots_were_read(
     let mut shard = Shard::raised();
     shard.put(ROOT, "f", b"");
     shard.ok(unlink(ROOT, "f"));
-    let (death, died_at) = (dead(&shard, ROOT), shard.now);
+    let death = dead(&shard, ROOT);
+    let died_at = shard.now;
     let read_at = |pins_read_at| pb::Removal {
         pins_read_at,
         kept_since: u64::MAX,
@@ -135,7 +136,8 @@ fn an_order_takes_only_what_was_dead_for_the_grace_when_the_snapshots_were_read(
     shard.ok(unlink(ROOT, "f"));
     let map = pb::ClusterMapReply { grace_ns: SECOND, ..Default::default() };
     shard.cluster = Cluster::from_map(&map);
-    let (death, now) = (dead(&shard, ROOT), read_at(shard.now + SECOND));
+    let death = dead(&shard, ROOT);
+    let now = read_at(shard.now + SECOND);
     assert_eq!(collect(&mut shard, &now, &death).left, [0; 0]);
     shard.verify();
 }
@@ -149,7 +151,8 @@ fn an_inode_goes_with_the_last_of_its_names() {
     shard.ok(rename(ROOT, "old", "new", pb::Replace::Refuse));
     shard.ok(unlink(ROOT, "new"));
     shard.now += 2 * HOUR;
-    let (order, deaths) = (order(&shard, &[], 0), dead(&shard, ROOT));
+    let order = order(&shard, &[], 0);
+    let deaths = dead(&shard, ROOT);
     let [new, old] = &deaths[..] else { panic!("{deaths:?}") };
     assert_eq!(collect(&mut shard, &order, std::slice::from_ref(new)).left, [0]);
     assert_eq!(look_at(&shard, "old", at), Ok(file));
@@ -211,7 +214,8 @@ fn what_lives_is_locked_or_is_read_stays_whatever_the_collector_says() {
         shard.ok(unlink(ROOT, name));
     }
     let directory = shard.mkdir(1, ROOT, "removed");
-    let (transaction, owner) = (2, ROOT);
+    let transaction = 2;
+    let owner = ROOT;
     shard.ok(Op::LockDirectory(pb::LockDirectory { transaction, directory, owner, removed: false }));
     shard.ok(Op::UnlinkEdge(pb::UnlinkEdge {
         transaction,
@@ -263,7 +267,8 @@ fn a_removed_directory_goes_with_its_name_once_it_is_empty_and_free() {
         shard.ok(unlink(directory, "f"));
         shard.ok(Op::LocalRmdir(pb::LocalRmdir { parent: ROOT, name: "d".into(), target: directory }));
         shard.now += 2 * HOUR;
-        let (now, name) = (order(&shard, &[], shard.now), dead(&shard, ROOT));
+        let now = order(&shard, &[], shard.now);
+        let name = dead(&shard, ROOT);
         assert_eq!(collect(&mut shard, &now, &name).left, [0], "it has a dead entry");
         shard.ok(collected(directory, &now, &dead(&shard, directory)));
 
@@ -326,7 +331,8 @@ fn a_name_that_lost_old_versions_does_not_hide_the_others() {
     let second = shard.put(ROOT, "f", b"2");
     let third = shard.put(ROOT, "f", b"3");
     shard.now += 2 * HOUR;
-    let (versions, deaths) = (order(&shard, &[], 0), dead(&shard, ROOT));
+    let versions = order(&shard, &[], 0);
+    let deaths = dead(&shard, ROOT);
     assert_eq!(collect(&mut shard, &versions, &deaths[..1]).files, 1);
     assert_eq!(shard.stat(first), None);
     assert_eq!(row(&shard).whole_since, 0);
@@ -345,7 +351,8 @@ fn a_name_that_lost_old_versions_does_not_hide_the_others() {
     // The last version has no next one to mark.
     shard.ok(unlink(ROOT, "f"));
     shard.now += 2 * HOUR;
-    let (versions, deaths) = (order(&shard, &[], 0), dead(&shard, ROOT));
+    let versions = order(&shard, &[], 0);
+    let deaths = dead(&shard, ROOT);
     assert_eq!(collect(&mut shard, &versions, &deaths).files, 1);
     assert_eq!(row(&shard).whole_since, deaths[0].died_at);
     shard.verify();
@@ -378,7 +385,8 @@ fn instants_of_snapshots_stay_readable_however_late_an_order_comes() {
     shard.put(ROOT, "d", b"");
     shard.ok(unlink(ROOT, "d"));
     shard.now += 2 * HOUR;
-    let (now, deaths) = (order(&shard, &[], shard.now), dead(&shard, ROOT));
+    let now = order(&shard, &[], shard.now);
+    let deaths = dead(&shard, ROOT);
     collect(&mut shard, &now, &deaths);
     assert_eq!(list_at(&shard, pinned, false), Err(ShardError::Collected));
     assert!(shard.rows().iter().all(|(key, _)| key[0] != schema::KEPT));
@@ -454,7 +462,8 @@ fn the_first_death_calls_the_collector() {
     shard.ok(visited(0));
     assert_eq!(row(&shard).visit, died_at + HOUR);
     shard.now += 2 * HOUR;
-    let (now, deaths) = (order(&shard, &[], shard.now), dead(&shard, ROOT));
+    let now = order(&shard, &[], shard.now);
+    let deaths = dead(&shard, ROOT);
     collect(&mut shard, &now, &deaths);
     shard.ok(visited(died_at + 99 * HOUR));
     assert_eq!((due(&shard, u64::MAX), row(&shard).visit), (vec![], 0));
@@ -470,8 +479,8 @@ fn the_directories_that_are_due_can_be_listed_in_pages() {
         shard.ok(unlink(directory, "f"));
     }
     let views = |other: ShardId| (other == shard.shard).then_some(&shard.table);
-    let (mut op, mut listed) =
-        (pb::ListDue { until: shard.now, limit: 2, ..Default::default() }, Vec::<u64>::new());
+    let mut op = pb::ListDue { until: shard.now, limit: 2, ..Default::default() };
+    let mut listed = Vec::<u64>::new();
     for more in [true, true, false] {
         let page = eggs_shard_core::list_due(views, &op).unwrap();
         assert_eq!(page.more, more);

@@ -14,7 +14,8 @@ fn deaths(shard: &Shard, directory: u64, name: &str) -> Vec<pb::Entry> {
 }
 
 fn undelete(directory: u64, entry: &pb::Entry, new_name: &str) -> Op {
-    let (name, new_name) = (entry.name.clone(), new_name.to_owned().into());
+    let name = entry.name.clone();
+    let new_name = new_name.to_owned().into();
     Op::Undelete(pb::Undelete { directory, name, died_at: entry.died_at, target: entry.target, new_name })
 }
 
@@ -79,11 +80,13 @@ fn what_cannot_be_undeleted() {
     shard.put(directory, "x", b"x");
     shard.ok(unlink(directory, "x"));
     let below = deaths(&shard, directory, "x").remove(0);
-    let (transaction, name) = (2, bytes::Bytes::from_static(b"d"));
+    let transaction = 2;
+    let name = bytes::Bytes::from_static(b"d");
     let lock = pb::LockDirectory { transaction, directory, owner: ROOT, removed: false };
     shard.ok(Op::LockDirectory(lock));
     assert_eq!(shard.refused(undelete(directory, &below, "")), ShardError::Locked);
-    let (target, owned) = (directory, true);
+    let target = directory;
+    let owned = true;
     shard.ok(Op::UnlinkEdge(pb::UnlinkEdge {
         transaction,
         directory: ROOT,
@@ -118,7 +121,8 @@ fn a_purged_file_leaves_its_blocks_to_the_eraser_and_nothing_else() {
     }));
     shard.ok(rename(ROOT, "f", "g", pb::Replace::Refuse));
     shard.ok(unlink(ROOT, "g"));
-    let (moved, death) = (deaths(&shard, ROOT, "f").remove(0), deaths(&shard, ROOT, "g").remove(0));
+    let moved = deaths(&shard, ROOT, "f").remove(0);
+    let death = deaths(&shard, ROOT, "g").remove(0);
     shard.ok(purge(ROOT, &death));
     shard.verify();
     assert_eq!(shard.stat(placed.file), None);
@@ -170,7 +174,8 @@ fn what_lives_is_never_purged() {
     shard.ok(purge(ROOT, &death));
     assert!(shard.stat(file).is_some());
     let directory = shard.mkdir(1, ROOT, "d");
-    let (transaction, removed) = (2, true);
+    let transaction = 2;
+    let removed = true;
     let lock = pb::LockDirectory { transaction, directory, owner: 0, removed };
     assert_eq!(shard.refused(Op::LockDirectory(lock)), ShardError::NotOwned);
     let purge = pb::PurgeDirectory { transaction, directory };
@@ -184,7 +189,8 @@ fn what_lives_is_never_purged() {
 fn a_file_of_another_shard_comes_back_here_and_is_purged_by_the_coordinator() {
     let mut shard = Shard::default();
     let target = InodeId::new(InodeType::File, ShardId(9), 5).0;
-    let (directory, name) = (ROOT, bytes::Bytes::from_static(b"f"));
+    let directory = ROOT;
+    let name = bytes::Bytes::from_static(b"f");
     shard.ok(Op::LinkEdge(pb::LinkEdge {
         transaction: 1,
         directory,
@@ -226,7 +232,10 @@ fn freeing_what_was_not_locked_yet_forbids_the_lock() {
     shard.put(ROOT, "f", b"1");
     shard.ok(unlink(ROOT, "f"));
     let death = deaths(&shard, ROOT, "f").remove(0);
-    let (transaction, directory, name, died_at) = (5, ROOT, death.name.clone(), death.died_at);
+    let transaction = 5;
+    let directory = ROOT;
+    let name = death.name.clone();
+    let died_at = death.died_at;
     let free = pb::FreeDeadEdge { transaction, directory, name: name.clone(), died_at, lives: false };
     shard.ok(Op::FreeDeadEdge(free));
     let lock =

@@ -214,9 +214,12 @@ fn sh_7_contents() {
     expect("SH-7", |ruin| ruin.change(schema::file_key(ruin.file), |row: &mut pb::FileRow| row.size = 4));
     expect("SH-7", |ruin| ruin.change(schema::file_key(ruin.file), |row: &mut pb::FileRow| row.crc = 4));
     expect("SH-7", |ruin| {
-        let (pipe, crc) = (ruin.file.of_special_file(SpecialFile::Fifo), crc(b"1"));
+        let pipe = ruin.file.of_special_file(SpecialFile::Fifo);
+        let crc = crc(b"1");
         ruin.put(schema::file_key(pipe), pb::FileRow { size: 1, crc, ..Default::default() }.encode_to_vec());
-        let (size, storage_class, inline) = (1, 1, "1".into());
+        let size = 1;
+        let storage_class = 1;
+        let inline = "1".into();
         let span = pb::Span { offset: 0, size, crc, storage_class, inline, blocks: None };
         ruin.put(schema::span_key(pipe, 0), span.encode_to_vec());
     });

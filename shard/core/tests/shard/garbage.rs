@@ -10,7 +10,8 @@ use crate::support::*;
 /// As the block services would answer an erasure.
 pub fn erase(garbage: &[pb::GarbageBlock]) -> Vec<pb::ErasedBlock> {
     let erased = |block: &pb::GarbageBlock| {
-        let (service, id) = (BlockServiceId(block.block_service), BlockId(block.block));
+        let service = BlockServiceId(block.block_service);
+        let id = BlockId(block.block);
         let key = key_of(service.0);
         let proof = if service.0 == 0 {
             Vec::new()
@@ -30,7 +31,8 @@ fn forget(blocks: Vec<pb::ErasedBlock>) -> Op {
 /// A file in writing of two spans in blocks and one pending, abandoned; 6 blocks each.
 fn abandoned(shard: &mut Shard) -> u64 {
     let mut eden = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 1, 4, 2)))));
-    let (file, cookie) = (eden.file, eden.cookie);
+    let file = eden.file;
+    let cookie = eden.cookie;
     for offset in [0, 1000] {
         eden = crate::support::eden(shard.ok(Op::ExtendEden(pb::ExtendEden {
             file,
@@ -87,7 +89,8 @@ fn only_proven_erasures_are_forgotten() {
     forged[1].proof = vec![0; 16].into();
     forged[2].proof = all[3].proof.clone();
     forged[3].block_service += 1;
-    let (service, block) = (BlockServiceId(forged[4].block_service), BlockId(forged[4].block));
+    let service = BlockServiceId(forged[4].block_service);
+    let block = BlockId(forged[4].block);
     let certificate = mac::erase_certificate(&key_of(service.0), service, block);
     forged[4].proof = certificate.to_vec().into();
     assert_eq!(shard.refused(forget(forged.clone())), ShardError::BadProof);
@@ -169,7 +172,8 @@ fn garbage_comes_in_pages_of_whole_files() {
     // One that fits no page is listed in part.
     let mut rounds = 0;
     loop {
-        let (mut after, mut any) = (0, false);
+        let mut after = 0;
+        let mut any = false;
         loop {
             let page = shard.garbage_page(after, 4);
             let Some(last) = page.blocks.last() else { break };
@@ -194,7 +198,8 @@ fn garbage_comes_in_pages_of_whole_files() {
 fn what_has_no_blocks_goes_as_well() {
     let mut shard = Shard::default();
     let file = eden(shard.ok(start(ROOT, Some(zeros_span(0, 10)))));
-    let (id, cookie) = (file.file, file.cookie);
+    let id = file.file;
+    let cookie = file.cookie;
     let mut offset = 10;
     for _ in 0..5000 {
         shard.ok(Op::ExtendEden(pb::ExtendEden {

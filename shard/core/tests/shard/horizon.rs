@@ -69,7 +69,8 @@ const WAYS: [(&str, Way); 11] = [
     ("purged", |shard, _| purge(shard, "f")),
     ("replaced in writing", |shard, _| {
         let mut placed = eden(shard.ok(start(ROOT, Some(span()))));
-        let (file, cookie) = (placed.file, placed.cookie);
+        let file = placed.file;
+        let cookie = placed.cookie;
         let replace = pb::ReplaceBlocks { file, cookie, indexes: vec![0], avoid: vec![], may_narrow: false };
         placed.blocks[0] = eden(shard.ok(Op::ReplaceBlocks(replace))).blocks.remove(0);
         shard.ok(publish(&placed, certify(&placed), "g", 1000, 77));
@@ -124,7 +125,8 @@ fn all_garbage_waits_until_the_horizon_has_reached_its_command() {
         let (mut shard, file) = with_file(Shard::raised());
         make(&mut shard, file);
         shard.verify();
-        let (all, now) = (shard.garbage(), shard.now);
+        let all = shard.garbage();
+        let now = shard.now;
         assert!(!all.is_empty(), "{way}");
         let early = page(&shard, 0, now - 1, now - 1);
         assert_eq!((early.blocks, early.is_waiting, early.more), (vec![], true, false), "{way}");

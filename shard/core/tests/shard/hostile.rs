@@ -526,7 +526,8 @@ pub fn janitor_ops() -> impl Strategy<Value = Op> {
             prop::collection::vec(0u64..9, 0..3),
         )
             .prop_map(|(file, offset, indexes, blocks, services)| {
-                let (avoid, only) = (services.clone(), services);
+                let avoid = services.clone();
+                let only = services;
                 Op::PlaceReplacements(pb::PlaceReplacements { file, offset, indexes, blocks, avoid, only })
             }),
         (ids(), times(), proofs())

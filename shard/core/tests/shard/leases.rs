@@ -116,10 +116,12 @@ proptest! {
     /// The bytes are the last ones of a file, where sums overflow.
     #[test]
     fn ranges_are_as_a_table_of_bytes(steps in prop::collection::vec((0..3usize, 0..8u64, 0..8u64, 0..3u8), 1..40)) {
-        let (mut shard, mut bytes) = (Shard::raised(), BTreeMap::new());
+        let mut shard = Shard::raised();
+        let mut bytes = BTreeMap::new();
         let leases: [u64; 3] = shard.leases();
         for (who, a, b, mode) in steps {
-            let (lease, exclusive) = (leases[who], mode == 2);
+            let lease = leases[who];
+            let exclusive = mode == 2;
             let range = LockRange { first: u64::MAX - a.max(b), last: u64::MAX - a.min(b), exclusive, ..READ };
             let within = range.first..=range.last;
             if mode == 0 {
@@ -164,7 +166,8 @@ fn new_readers_wait_behind_a_writer_but_not_for_ever() {
 
 #[test]
 fn slots_are_the_free_bytes_and_kinds_do_not_meet() {
-    let (mut shard, slot) = (Shard::raised(), LockRange { last: 2, any_byte: true, ..WRITE });
+    let mut shard = Shard::raised();
+    let slot = LockRange { last: 2, any_byte: true, ..WRITE };
     let [a, b, c, d] = shard.leases();
     assert_eq!([a, b, c].map(|lease| shard.lock_range(lease, Try, slot).first), [0, 1, 2]);
     assert!(shard.lock_range(d, Wait, slot).queued);
@@ -194,7 +197,9 @@ fn a_try_waits_for_the_answer_of_a_holder_that_lingers() {
 
 #[test]
 fn a_lease_expires_only_if_both_clocks_and_the_count_agree() {
-    let (mut shard, mut timers, second) = (Shard::raised(), Timers::default(), Duration::from_secs);
+    let mut shard = Shard::raised();
+    let mut timers = Timers::default();
+    let second = Duration::from_secs;
     let [lease] = shard.leases();
     timers.lead(shard.shard, &shard.table, second(100)).unwrap();
     assert!(timers.due(second(129)).is_empty());
@@ -253,7 +258,9 @@ fn keys_come_in_pages_and_go_when_their_directory_is_purged() {
         shard.numbered(Op::LocalRmdir(pb::LocalRmdir { parent: ROOT, name: "d".into(), target: directory }));
     assert_eq!(shard.keys(directory, ""), Err(ShardError::NotFound));
     assert_eq!(shard.refused(put_key(directory, "k", None, 0)), ShardError::NotFound);
-    let (transaction, name, target) = (4, "d".into(), directory);
+    let transaction = 4;
+    let name = "d".into();
+    let target = directory;
     shard.ok(Op::LockDirectory(pb::LockDirectory {
         transaction,
         directory,
@@ -300,7 +307,8 @@ fn bad_late_and_too_many_requests_change_nothing() {
         assert_eq!(shard.refused(op), error);
     }
     shard.ok(put_key(ROOT, "k", None, 0));
-    let (renew, end) = (Op::RenewLease(pb::RenewLease { lease }), Op::EndLease(pb::EndLease { lease }));
+    let renew = Op::RenewLease(pb::RenewLease { lease });
+    let end = Op::EndLease(pb::EndLease { lease });
     for op in [renew, set_lock(lease, 3, Unlock, file(WRITE)), end] {
         assert!(!op.needs_room(), "{op:?}");
         shard.ok(op);

@@ -14,7 +14,8 @@ const HOUR: u64 = 3600 * 1_000_000_000;
 
 /// Links the file that is, or was, `a` in the root.
 fn hard_link(file: u64, new_directory: u64, new_name: &'static str) -> Op {
-    let (name, new_name) = ("a".into(), new_name.into());
+    let name = "a".into();
+    let new_name = new_name.into();
     Op::HardLink(pb::HardLink { file, directory: ROOT, name, new_directory, new_name, replace: 0 })
 }
 
@@ -100,7 +101,8 @@ fn older_programs_get_no_contents_through_a_link() {
 #[test]
 fn what_is_refused_changes_nothing() {
     let mut shard = Shard::at_level(LEVEL_PAST);
-    let (file, other) = (shard.put(ROOT, "a", b"1"), shard.put(ROOT, "b", b"2"));
+    let file = shard.put(ROOT, "a", b"1");
+    let other = shard.put(ROOT, "b", b"2");
     assert_eq!(shard.refused(hard_link(file, ROOT, "c")), ShardError::UnsupportedVersion);
     shard.raise();
     assert_eq!(shard.refused(hard_link(file, ROOT, "b")), ShardError::Exists);
@@ -150,7 +152,8 @@ fn held_and_very_many_versions_are_left_to_the_collector() {
 #[test]
 fn of_a_name_on_another_shard_the_latest_mark_counts() {
     let (mut shard, file, pb::HardLinkReply { link, anchor: directory, .. }) = linked(elsewhere());
-    let (name, died_at) = (|| stub(InodeId(link)).into(), dead(&shard, directory)[0].died_at);
+    let name = || stub(InodeId(link)).into();
+    let died_at = dead(&shard, directory)[0].died_at;
     shard.ok(Op::LockDeadEdge(pb::LockDeadEdge {
         transaction: 1,
         directory,

@@ -49,7 +49,9 @@ fn small(name: &str, own: &[u8], pieces: &[pb::Piece]) -> pb::PutSmall {
 }
 
 fn extend(eden: &pb::EdenReply, lenders: &[u64], pieces: Option<pb::NewPieces>) -> Op {
-    let (file, cookie, lenders) = (eden.file, eden.cookie, lenders.to_vec());
+    let file = eden.file;
+    let cookie = eden.cookie;
+    let lenders = lenders.to_vec();
     Op::ExtendEden(pb::ExtendEden { file, cookie, lenders, pieces, ..Default::default() })
 }
 

@@ -42,7 +42,8 @@ fn exchange(
     (directory, name, target): (u64, &'static str, u64),
     (other_directory, other_name, other_target): (u64, &'static str, u64),
 ) -> Op {
-    let (name, other_name) = (name.into(), other_name.into());
+    let name = name.into();
+    let other_name = other_name.into();
     let op = pb::LocalExchange { directory, name, target, other_directory, other_name, other_target };
     Op::LocalExchange(op)
 }
@@ -64,7 +65,8 @@ fn directories_are_made_in_each_other_in_one_step() {
         more: Some(pb::MoreAttributes { xattrs: xattrs.clone(), ..Default::default() }),
     }));
     let x = made(answer.unwrap());
-    let (above, last) = (shard.stat(x).unwrap(), shard.stat(x + 1).unwrap());
+    let above = shard.stat(x).unwrap();
+    let last = shard.stat(x + 1).unwrap();
     assert_eq!((above.parent, above.mode, above.mtime), (Some(ROOT), 0o755, at.0));
     assert_eq!((last.parent, last.mode, last.xattrs), (Some(x), 0o700, xattrs));
     assert_eq!(shard.stat(ROOT).unwrap().mtime, at.0);
@@ -92,7 +94,8 @@ fn directories_are_made_in_each_other_in_one_step() {
 
 #[test]
 fn a_removal_leaves_the_same_rows_as_the_coordinators() {
-    let (mut alone, mut together) = (Shard::raised(), Shard::raised());
+    let mut alone = Shard::raised();
+    let mut together = Shard::raised();
     for shard in [&mut alone, &mut together] {
         shard.mkdir(1, ROOT, "d");
     }
@@ -124,7 +127,8 @@ fn a_removal_leaves_the_same_rows_as_the_coordinators() {
 #[test]
 fn a_removal_waits_for_transactions_and_is_refused_by_what_is_there() {
     let mut shard = Shard::raised();
-    let (d, other) = (shard.mkdir(1, ROOT, "d"), shard.mkdir(2, ROOT, "o"));
+    let d = shard.mkdir(1, ROOT, "d");
+    let other = shard.mkdir(2, ROOT, "o");
     let file = shard.put(d, "f", b"");
     assert_eq!(shard.refused(rmdir(ROOT, "d", other)), ShardError::Changed);
     assert_eq!(shard.refused(rmdir(ROOT, "n", d)), ShardError::NotFound);
@@ -148,7 +152,8 @@ fn a_removal_waits_for_transactions_and_is_refused_by_what_is_there() {
     shard.ok(Op::SetOwner(pb::SetOwner { transaction: 4, directory: d, owner: other }));
     shard.ok(rmdir(other, "d", d));
     // The old name is unlinked whatever has become of the directory.
-    let (directory, name) = (ROOT, "d".into());
+    let directory = ROOT;
+    let name = "d".into();
     let old = pb::UnlinkEdge { transaction: 4, directory, name, target: d, ..Default::default() };
     shard.ok(Op::UnlinkEdge(old));
     // A directory that a transaction removes.
@@ -169,7 +174,8 @@ fn a_removal_waits_for_transactions_and_is_refused_by_what_is_there() {
 fn both_names_of_a_move_change_at_one_instant_and_know_each_other() {
     let mut shard = Shard::raised();
     let d = shard.mkdir(1, ROOT, "d");
-    let (file, old) = (shard.put(ROOT, "f", b"1"), shard.put(d, "g", b"2"));
+    let file = shard.put(ROOT, "f", b"1");
+    let old = shard.put(d, "g", b"2");
     let (at, answer) = shard.one(move_file((ROOT, "f"), file, (d, "g")));
     let reply = link(answer.unwrap());
     assert_eq!((reply.inode, reply.replaced, reply.created_at), (file, old, at.0));
@@ -197,7 +203,8 @@ fn both_names_of_a_move_change_at_one_instant_and_know_each_other() {
 fn two_names_are_exchanged_at_one_instant() {
     let mut shard = Shard::raised();
     let d = shard.mkdir(1, ROOT, "d");
-    let (file, other) = (shard.put(ROOT, "f", b"1"), shard.put(d, "g", b"2"));
+    let file = shard.put(ROOT, "f", b"1");
+    let other = shard.put(d, "g", b"2");
     let (at, answer) = shard.one(exchange((ROOT, "f", file), (d, "g", other)));
     let reply = link(answer.unwrap());
     assert_eq!((reply.inode, reply.replaced, reply.created_at), (other, file, at.0));

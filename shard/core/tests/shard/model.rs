@@ -92,7 +92,8 @@ enum Do {
 }
 
 fn todo() -> impl Strategy<Value = Do> {
-    let (d, n) = (|| 0usize..6, || 0..NAMES.len());
+    let d = || 0usize..6;
+    let n = || 0..NAMES.len();
     prop_oneof![
         4 => (d(), n(), prop::collection::vec(any::<u8>(), 0..4), any::<bool>())
             .prop_map(|(directory, name, bytes, replace)| Do::Put { directory, name, bytes, replace }),
@@ -146,7 +147,8 @@ impl World {
     fn step(&mut self, todo: Do) {
         match todo {
             Do::Put { directory, name, bytes, replace } => {
-                let (directory, name) = (self.directory(directory), NAMES[name]);
+                let directory = self.directory(directory);
+                let name = NAMES[name];
                 let op = put_small(directory, name, &bytes, choice(replace));
                 self.appears(op, directory, name, bytes, replace);
             }
@@ -178,7 +180,8 @@ impl World {
                 }
             }
             Do::Move { from, old, to, new, replace, alone } => {
-                let (from, to) = (self.directory(from), self.directory(to));
+                let from = self.directory(from);
+                let to = self.directory(to);
                 if alone && self.raised {
                     self.move_alone((from, NAMES[old]), (to, NAMES[new]), replace);
                 } else {
@@ -186,13 +189,15 @@ impl World {
                 }
             }
             Do::ExchangeAlone { from, one, to, other } => {
-                let (from, to) = (self.directory(from), self.directory(to));
+                let from = self.directory(from);
+                let to = self.directory(to);
                 if self.raised {
                     self.exchange_alone((from, NAMES[one]), (to, NAMES[other]));
                 }
             }
             Do::Undelete { directory, death, to, name } => {
-                let (from, to) = (self.directory(directory), self.directory(to));
+                let from = self.directory(directory);
+                let to = self.directory(to);
                 if let Some(death) = self.death(from, death) {
                     self.undelete(from, death, to, NAMES[name]);
                 }

@@ -115,7 +115,8 @@ fn a_symlink_keeps_its_target() {
 #[test]
 fn rename_moves_and_replaces() {
     let mut shard = Shard::default();
-    let (a, b) = (shard.put(ROOT, "a", b"a"), shard.put(ROOT, "b", b"b"));
+    let a = shard.put(ROOT, "a", b"a");
+    let b = shard.put(ROOT, "b", b"b");
     assert_eq!(shard.refused(rename(ROOT, "a", "b", pb::Replace::Refuse)), ShardError::Exists);
     assert_eq!(shard.refused(rename(ROOT, "x", "y", pb::Replace::File)), ShardError::NotFound);
     let (time, reply) = shard.one(rename(ROOT, "a", "b", pb::Replace::File));

@@ -112,7 +112,8 @@ fn what_listings_refuse() {
 
 #[test]
 fn a_walk_goes_on_into_shards_led_here() {
-    let (mut one, mut two) = (Shard::default(), Shard::new(2));
+    let mut one = Shard::default();
+    let mut two = Shard::new(2);
     let made = two.ok(Op::CreateDirectory(pb::CreateDirectory {
         transaction: 1,
         owner: ROOT,

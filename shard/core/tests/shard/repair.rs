@@ -59,7 +59,8 @@ fn blocks_are_swapped() {
     assert_eq!(shard.garbage(), []);
     let before = shard.stat(file);
 
-    let (first, again) = (swap(&placed), swap(&placed));
+    let first = swap(&placed);
+    let again = swap(&placed);
     shard.ok(first);
     shard.verify();
     assert_eq!(shard.stat(file), before);
@@ -99,7 +100,9 @@ fn blocks_that_are_being_written_are_listed_with_their_service() {
     all.sort_unstable();
     assert_eq!(on_service(&shard, service), all);
     for limit in 1..5 {
-        let (mut paged, mut after_file, mut more) = (Vec::new(), 0, true);
+        let mut paged = Vec::new();
+        let mut after_file = 0;
+        let mut more = true;
         while more {
             let list =
                 pb::ListServiceFiles { block_service: service, after_file, limit, with_reserved: false };
@@ -218,7 +221,8 @@ fn what_is_moved_without_need_comes_no_closer_to_the_others() {
         unused.into_iter().partition(|id| domains[1..].contains(&(id / 2)));
     assert!(!shared.is_empty() && !free.is_empty());
     let moved = |only: &[u64]| pb::PlaceReplacements { only: only.to_vec(), ..place(&shard, file, &[0]) };
-    let (crowd, both) = (moved(&shared), moved(&[&shared[..], &free[..1]].concat()));
+    let crowd = moved(&shared);
+    let both = moved(&[&shared[..], &free[..1]].concat());
     assert_eq!(shard.refused(Op::PlaceReplacements(crowd)), ShardError::NoBlockServices);
     let placed = eden(shard.ok(Op::PlaceReplacements(both)));
     assert_eq!(placed.blocks[0].block_service, free[0]);
@@ -279,7 +283,8 @@ fn replacements_that_cannot_be() {
     let placed = eden(shard.ok(Op::PlaceReplacements(good)));
     // It is no file and never becomes one.
     let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&placed.blocks) });
-    let (file, cookie) = (placed.file, placed.cookie);
+    let file = placed.file;
+    let cookie = placed.cookie;
     for op in [
         publish(&placed, certify.clone(), "copies", 1000, 77),
         Op::ExtendEden(pb::ExtendEden {
@@ -347,7 +352,8 @@ fn a_purged_file_takes_nothing() {
 fn contents_are_swapped() {
     let mut shard = Shard::default();
     let file = shard.put_blocks("f", 1000);
-    let (before, old) = (shard.stat(file), shard.blocks(file));
+    let before = shard.stat(file);
+    let old = shard.blocks(file);
     shard.ok(Op::RecordScrub(pb::RecordScrub { files: vec![file] }));
     // The file stands for a directory of its shard.
     let new = eden(shard.ok(start(file, Some(blocks_span(0, 1000, 77, 1, 2)))));
@@ -445,7 +451,8 @@ fn contents_and_blocks_are_swapped_beside_each_other() {
 #[test]
 fn scrubs_are_recorded() {
     let mut shard = Shard::default();
-    let (one, other) = (shard.put(ROOT, "a", b"1"), shard.put(ROOT, "b", b"22"));
+    let one = shard.put(ROOT, "a", b"1");
+    let other = shard.put(ROOT, "b", b"22");
     shard.ok(Op::PutSmall(pb::PutSmall {
         directory: ROOT,
         name: "link".into(),
@@ -501,7 +508,8 @@ fn many_are_opened_at_once() {
     };
     let opened = open(inodes);
     let codes: Vec<_> = opened.iter().map(|opened| opened.error.as_ref().map(code)).collect();
-    let (malformed, missing) = (Some(ShardError::Malformed), Some(ShardError::NotFound));
+    let malformed = Some(ShardError::Malformed);
+    let missing = Some(ShardError::NotFound);
     assert_eq!(codes, [None, None, malformed, missing, None]);
     assert_eq!(opened[0].attributes, shard.stat(small));
     assert_eq!(&opened[0].spans[0].inline[..], b"x");

@@ -26,7 +26,8 @@ fn with_span(span: pb::NewSpan) -> Option<pb::ReservedContents> {
 /// Publishes [`SIZE`] bytes, with proofs of blocks that have `proven_crc`. Those of [`blocks_span`] have 5.
 fn linking(places: &pb::EdenReply, directory: u64, proven_crc: u32) -> pb::LinkEden {
     let proof = |place: &pb::PlacedBlock| {
-        let (key, service) = (key_of(place.block_service), BlockServiceId(place.block_service));
+        let key = key_of(place.block_service);
+        let service = BlockServiceId(place.block_service);
         mac::write_proof(&key, service, BlockId(place.block), SIZE, proven_crc).to_vec().into()
     };
     let certify = Some(pb::CertifySpan { offset: 0, proofs: places.blocks.iter().map(proof).collect() });
@@ -39,7 +40,8 @@ fn one_write_publishes_a_file_in_reserved_places_of_any_directory() {
     let mut shard = Shard::raised();
     let places = eden(shard.ok(reserve(3)));
     for place in &places.blocks {
-        let (key, service) = (key_of(place.block_service), BlockServiceId(place.block_service));
+        let key = key_of(place.block_service);
+        let service = BlockServiceId(place.block_service);
         assert_eq!(
             place.certificate,
             mac::reserved_certificate(&key, service, BlockId(place.block)).to_vec()

@@ -155,7 +155,8 @@ proptest! {
                 (5, _) => {
                     let (eden, certify) = write(&mut shard, 2, layout);
                     move_block(&mut shard, eden.file);
-                    let (file, cookie) = (eden.file, eden.cookie);
+                    let file = eden.file;
+                    let cookie = eden.cookie;
                     let early = Op::CertifyEarly(pb::CertifyEarly { file, cookie, certify: certify.clone() });
                     prop_assert_eq!(shard.one(early.clone()).1.is_ok(), n >= raised_at);
                     shard.ok(Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span: None, ..Default::default() }));
@@ -204,7 +205,8 @@ fn an_early_certification_does_no_harm_after_the_next_span() {
 
 #[test]
 fn files_may_change_on_both_sides_of_a_count_that_is_under_way() {
-    let (mut shard, domains) = (Shard::at_level(LEVEL_PAST), [0, 0, 0, 0, 1, 1, 1, 1]);
+    let mut shard = Shard::at_level(LEVEL_PAST);
+    let domains = [0, 0, 0, 0, 1, 1, 1, 1];
     shard.cluster = cluster_in(&domains);
     let mut files: Vec<u64> = (0..600).map(|_| put(&mut shard, 1, (4, 2))).collect();
     assert!(!step(&mut shard) && report(&shard).is_none(), "below level 3");

@@ -32,7 +32,8 @@ impl Leader {
     /// With two directories in the root.
     fn new() -> (Leader, u64, u64) {
         let mut shard = Shard::raised();
-        let (one, other) = (shard.mkdir(100, ROOT, "a"), shard.mkdir(101, ROOT, "b"));
+        let one = shard.mkdir(100, ROOT, "a");
+        let other = shard.mkdir(101, ROOT, "b");
         let mut leader = Leader { shard, holds: SharedHolds::default(), now: Duration::ZERO, session: 0 };
         leader.elect();
         (leader, one, other)
@@ -144,7 +145,8 @@ fn chmod(inode: u64) -> Op {
 }
 
 fn local_move(old_directory: u64, name: &'static str, target: u64, new_directory: u64) -> Op {
-    let (old_name, new_name) = (name.into(), name.into());
+    let old_name = name.into();
+    let new_name = name.into();
     let replace = pb::Replace::File.into();
     Op::LocalMove(pb::LocalMove { old_directory, old_name, target, new_directory, new_name, replace })
 }
@@ -152,7 +154,8 @@ fn local_move(old_directory: u64, name: &'static str, target: u64, new_directory
 #[test]
 fn a_write_waits_until_its_recall_is_acknowledged() {
     let (mut leader, one, other) = Leader::new();
-    let (reader, shard) = (leader.reader(), leader.shard.shard);
+    let reader = leader.reader();
+    let shard = leader.shard.shard;
     assert_eq!(leader.share(reader, &[one, 0, u64::MAX, one + 1000]), [one]);
     let request = leader.request(reader, 0);
     assert_eq!(leader.holds.renew(shard, &request, None, leader.now), Ok(AWAIT_RECALL_MAX));
@@ -195,7 +198,8 @@ fn a_reader_that_only_renews_delays_a_directory_once_for_a_lifetime() {
 #[test]
 fn the_lease_of_a_dead_reader_ends_and_leaves_no_timer() {
     let (mut leader, one, _) = Leader::new();
-    let (reader, shard) = (leader.reader(), leader.shard.shard);
+    let reader = leader.reader();
+    let shard = leader.shard.shard;
     leader.share(reader, &[one]);
     leader.shard.verify();
     assert!(leader.holds.due(READER_LEASE - A_SECOND).is_empty());
@@ -212,7 +216,8 @@ fn the_lease_of_a_dead_reader_ends_and_leaves_no_timer() {
 #[test]
 fn a_new_leader_holds_writes_back_until_its_readers_have_dropped_all() {
     let (mut leader, one, other) = Leader::new();
-    let (living, dead) = (leader.reader(), leader.reader());
+    let living = leader.reader();
+    let dead = leader.reader();
     let of_old_session = leader.request(living, 0);
     leader.now += A_SECOND;
     leader.elect();
@@ -249,7 +254,8 @@ fn a_directory_is_not_granted_until_its_write_is_known_to_be_applied() {
 #[test]
 fn a_change_of_attributes_follows_a_move_that_is_not_applied_yet() {
     let (mut leader, one, other) = Leader::new();
-    let (reader, file) = (leader.reader(), leader.shard.put(one, "f", b""));
+    let reader = leader.reader();
+    let file = leader.shard.put(one, "f", b"");
     let moving = leader.propose(local_move(one, "f", file, other), None).unwrap();
     let changing = leader.propose(chmod(file), None).unwrap();
     leader.land(moving).unwrap();
@@ -282,7 +288,8 @@ fn a_late_copy_of_a_request_ends_no_newer_hold() {
 fn only_the_token_speaks_for_a_lease() {
     let (mut leader, one, other) = Leader::new();
     let reader = leader.reader();
-    let (lease, wrong) = (reader.lease, pb::Reader { token: reader.token + 1, ..reader });
+    let lease = reader.lease;
+    let wrong = pb::Reader { token: reader.token + 1, ..reader };
     leader.share(reader, &[one]);
     assert!(leader.share(wrong, &[other]).is_empty());
     assert!(leader.put(one, Some(wrong)).is_err());
@@ -310,7 +317,8 @@ fn a_user_with_grants_holds_and_recalls_only_in_its_area() {
     leader.shard.ok(Op::MarkArea(pb::MarkArea { inode: own, area: 1, ..Default::default() }));
     let grants = vec![pb::Grant { area: 1, role: pb::UserRole::Writer.into() }];
     let reach = pb::Reach { user: "ann".into(), number: 7, grants, ..Default::default() };
-    let (ann, operator) = (leader.reader_with(Some(&reach)), leader.reader());
+    let ann = leader.reader_with(Some(&reach));
+    let operator = leader.reader();
     assert_eq!(leader.share_with(ann, &[ROOT, own, foreign], Some(&reach)), [own]);
 
     leader.share(operator, &[foreign]);
@@ -319,7 +327,8 @@ fn a_user_with_grants_holds_and_recalls_only_in_its_area() {
     assert_eq!(leader.land(proposed), Err(ShardError::Unauthorized));
     assert!(leader.obey(operator).is_empty());
 
-    let (shard, request) = (leader.shard.shard, leader.request(ann, 0));
+    let shard = leader.shard.shard;
+    let request = leader.request(ann, 0);
     assert!(leader.holds.renew(shard, &request, Some(&reach), leader.now).is_ok());
     let revoked = pb::Reach { number: 8, ..reach };
     assert_eq!(leader.holds.renew(shard, &request, Some(&revoked), leader.now), Err(ShardError::LeaseEnded));

@@ -16,7 +16,8 @@ fn unlock(transaction: u64, name: &str) -> Op {
 }
 
 fn link_edge(transaction: u64, directory: u64, name: &str, target: u64, replace: pb::Replace) -> Op {
-    let (name, replace) = (name.to_owned().into(), replace as i32);
+    let name = name.to_owned().into();
+    let replace = replace as i32;
     Op::LinkEdge(pb::LinkEdge { transaction, directory, name, target, replace, ..Default::default() })
 }
 
@@ -194,7 +195,9 @@ fn a_locked_name_is_what_became_of_the_move() {
     let put = put_small(ROOT, "f", b"", pb::Replace::Refuse);
     assert_eq!(shard.refused(put), ShardError::Locked);
     let unlink = |died_at: u64| {
-        let (transaction, directory, name) = (7, ROOT, "f".into());
+        let transaction = 7;
+        let directory = ROOT;
+        let name = "f".into();
         Op::UnlinkEdge(pb::UnlinkEdge {
             transaction,
             directory,
@@ -223,7 +226,9 @@ fn no_name_dies_before_it_was_or_in_times_to_come() {
     let created = shard.list(pb::List { directory: ROOT, ..Default::default() })[0].created_at;
     for (n, died_at) in [1, created, u64::MAX].into_iter().enumerate() {
         let transaction = 7 + n as u64;
-        let (directory, name, target) = (ROOT, "f".into(), file);
+        let directory = ROOT;
+        let name = "f".into();
+        let target = file;
         let op = pb::UnlinkEdge {
             transaction,
             directory,
@@ -308,7 +313,8 @@ fn what_a_link_refuses() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"");
     let directory = shard.mkdir(1, ROOT, "d");
-    let (foreign_file, foreign_directory) = (foreign(InodeType::File), foreign(InodeType::Directory));
+    let foreign_file = foreign(InodeType::File);
+    let foreign_directory = foreign(InodeType::Directory);
     let cases = [
         ("f", foreign_file, pb::Replace::Refuse, ShardError::Exists),
         ("f", file, pb::Replace::File, ShardError::Exists),
@@ -337,7 +343,8 @@ fn what_a_link_refuses() {
 #[test]
 fn an_owner_is_set() {
     let mut shard = Shard::default();
-    let (a, b) = (shard.mkdir(1, ROOT, "a"), shard.mkdir(2, ROOT, "b"));
+    let a = shard.mkdir(1, ROOT, "a");
+    let b = shard.mkdir(2, ROOT, "b");
     let set = |transaction, directory, owner| Op::SetOwner(pb::SetOwner { transaction, directory, owner });
     shard.ok(set(3, a, b));
     assert_eq!(shard.stat(a).unwrap().parent, Some(b));
@@ -362,7 +369,8 @@ fn times_of_steps_are_their_own() {
 fn a_locked_name_is_what_became_of_the_exchange() {
     let mut shard = Shard::default();
     let directory = shard.mkdir(1, ROOT, "d");
-    let (file, other) = (shard.put(ROOT, "f", b"contents"), shard.put(directory, "g", b"more"));
+    let file = shard.put(ROOT, "f", b"contents");
+    let other = shard.put(directory, "g", b"more");
     shard.ok(lock(7, "f", file));
     let exchange = |transaction, target, new_target| {
         let name = "g".into();
@@ -390,7 +398,8 @@ fn a_locked_name_is_what_became_of_the_exchange() {
     assert_eq!(shard.walk(&known(8, other)).unwrap().locked_by, 7, "of another one");
     assert!(shard.walk(&known(7, u64::MAX)).unwrap().stopped.is_some());
     let settle = |transaction, new_target, exchanged_at| {
-        let (directory, name) = (ROOT, "f".into());
+        let directory = ROOT;
+        let name = "f".into();
         let target = file;
         let step = pb::SettleEdge {
             transaction,
@@ -423,10 +432,14 @@ fn a_locked_name_is_what_became_of_the_exchange() {
 #[test]
 fn an_exchange_is_settled_only_where_it_holds_the_lock_and_never_in_times_to_come() {
     let mut shard = Shard::default();
-    let (file, other) = (shard.put(ROOT, "f", b""), shard.put(ROOT, "g", b""));
+    let file = shard.put(ROOT, "f", b"");
+    let other = shard.put(ROOT, "g", b"");
     let created = shard.list(pb::List { directory: ROOT, ..Default::default() })[0].created_at;
     let settle = |transaction, exchanged_at| {
-        let (directory, name, target, new_target) = (ROOT, "f".into(), file, other);
+        let directory = ROOT;
+        let name = "f".into();
+        let target = file;
+        let new_target = other;
         Op::SettleEdge(pb::SettleEdge {
             transaction,
             directory,
@@ -449,7 +462,8 @@ fn an_exchange_is_settled_only_where_it_holds_the_lock_and_never_in_times_to_com
 #[test]
 fn owners_are_set_together_or_not_at_all() {
     let mut shard = Shard::default();
-    let (a, b) = (shard.mkdir(1, ROOT, "a"), shard.mkdir(2, ROOT, "b"));
+    let a = shard.mkdir(1, ROOT, "a");
+    let b = shard.mkdir(2, ROOT, "b");
     let set = |transaction, owners: &[(u64, u64)]| {
         let owner = |&(directory, owner): &(u64, u64)| pb::DirectoryOwner { directory, owner };
         Op::SetOwners(pb::SetOwners { transaction, owners: owners.iter().map(owner).collect() })
@@ -470,7 +484,8 @@ fn directories_are_made_in_each_other_and_discarded_whole() {
     let names = || vec!["x".into(), "y".into()];
     let create = |transaction, names: Vec<bytes::Bytes>| {
         let mode = |mode| Some(pb::NewAttributes { mode, ..Default::default() });
-        let (on_the_way, attributes) = (mode(0o755), mode(0o700));
+        let on_the_way = mode(0o755);
+        let attributes = mode(0o700);
         let op = pb::CreateDirectories {
             transaction,
             owner: ROOT,
@@ -515,7 +530,8 @@ fn directories_are_made_in_each_other_and_discarded_whole() {
 #[test]
 fn a_link_replaces_exactly_the_directory_that_it_names_from_level_3_on() {
     let mut shard = Shard::at_level(2);
-    let (old, file) = (shard.mkdir(1, ROOT, "old"), shard.put(ROOT, "file", b""));
+    let old = shard.mkdir(1, ROOT, "old");
+    let file = shard.put(ROOT, "file", b"");
     let target = InodeId::new(InodeType::Directory, ShardId(9), 1).0;
     let over = |transaction, name: &'static str, replaced_directory| {
         Op::LinkEdge(pb::LinkEdge {

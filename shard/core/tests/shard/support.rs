@@ -115,7 +115,8 @@ impl Shard {
             *random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
             *random ^ (*random >> 29)
         };
-        let (now, cluster) = (Time(self.now), &self.cluster);
+        let now = Time(self.now);
+        let cluster = &self.cluster;
         eggs_shard_core::prepare(self.shard, &self.table, write, authorized, now, &mut entropy, cluster)
     }
 
@@ -307,7 +308,8 @@ impl Shard {
         placed
             .iter()
             .map(|block| {
-                let (service, id) = (BlockServiceId(block.block_service), BlockId(block.block));
+                let service = BlockServiceId(block.block_service);
+                let id = BlockId(block.block);
                 let key = key_of(block.block_service);
                 let certificate = mac::write_certificate(&key, service, id, block.size, block.crc);
                 assert_eq!(block.certificate, certificate.to_vec());

@@ -59,7 +59,8 @@ fn ids(shard: &Shard, file: u64) -> Vec<u64> {
 #[test]
 fn a_span_is_copied_and_leaves_the_disks_but_never_loses_its_last_blocks() {
     let (mut shard, file) = with_file(Shard::raised());
-    let (on_disks, attributes) = (ids(&shard, file), shard.stat(file));
+    let on_disks = ids(&shard, file);
+    let attributes = shard.stat(file);
     assert_eq!(shard.refused(swap(file, Change::DropDisks(on_disks[0]))), ShardError::Changed);
 
     let (add, id) = written(&mut shard, object(1000, 77));
@@ -105,7 +106,8 @@ fn an_object_is_replaced_only_by_proven_blocks_with_its_bytes() {
 #[test]
 fn a_drop_names_the_copy_that_its_sender_has_checked() {
     let (mut shard, file) = with_file(Shard::raised());
-    let (on_disks, first) = (shard.spans(file), copy(&mut shard, file));
+    let on_disks = shard.spans(file);
+    let first = copy(&mut shard, file);
     let (late, _) = written(&mut shard, object(1000, 77));
     assert_eq!(shard.refused(swap(file, Change::Add(late))), ShardError::Changed);
     shard.ok(swap(file, Change::DropCopy(first)));
@@ -149,7 +151,8 @@ fn a_copy_is_a_proven_object_with_the_bytes_of_its_span() {
 #[test]
 fn a_copy_outlives_a_repair_and_is_garbage_with_its_span() {
     let (mut shard, file) = with_file(Shard::raised());
-    let (id, blocks) = (copy(&mut shard, file), vec![ids(&shard, file)[0]]);
+    let id = copy(&mut shard, file);
+    let blocks = vec![ids(&shard, file)[0]];
     let place =
         pb::PlaceReplacements { file, indexes: vec![0], blocks: blocks.clone(), ..Default::default() };
     let placed = eden(shard.ok(Op::PlaceReplacements(place)));
@@ -175,9 +178,11 @@ fn set_tiers(set: pb::Tiers, unset: pb::Tiers) -> Op {
 
 #[test]
 fn words_are_set_and_unset_one_by_one() {
-    let (mut shard, none) = (Shard::raised(), pb::Tiers::default());
+    let mut shard = Shard::raised();
+    let none = pb::Tiers::default();
     shard.mkdir(1, ROOT, "d");
-    let (cloud, spill) = (pb::Tiers { cloud_ns: Some(5), ..none }, pb::Tiers { spill: Some(true), ..none });
+    let cloud = pb::Tiers { cloud_ns: Some(5), ..none };
+    let spill = pb::Tiers { spill: Some(true), ..none };
     for (set, unset, expected) in [
         (cloud, none, cloud),
         (cloud, none, cloud),

@@ -23,8 +23,10 @@ fn mark_propagated(shard: &mut Shard, inode: u64) {
 #[test]
 fn a_directory_stays_stale_when_an_awaited_child_reports() {
     let mut shard = Shard::raised();
-    let (directory, target) = (shard.mkdir(1, ROOT, "d"), InodeId::new(InodeType::File, ShardId(9), 5));
-    let (name, inode) = ("f".into(), target.0);
+    let directory = shard.mkdir(1, ROOT, "d");
+    let target = InodeId::new(InodeType::File, ShardId(9), 5);
+    let name = "f".into();
+    let inode = target.0;
     shard.ok(Op::LinkEdge(pb::LinkEdge {
         transaction: 2,
         directory,

@@ -89,7 +89,8 @@ fn one_span_takes_two_requests() {
 #[test]
 fn a_file_of_spans_of_every_kind() {
     let mut shard = Shard::default();
-    let (hello, world) = (b"hello, ", b"world");
+    let hello = b"hello, ";
+    let world = b"world";
     let whole = [&hello[..], &world[..], &[0; 10]].concat();
     let file = eden(shard.ok(start(ROOT, Some(inline_span(0, hello)))));
     let second = eden(shard.ok(extend(&file, None, Some(blocks_span(7, 5, crc(world), 1, 2)))));
@@ -141,7 +142,8 @@ fn a_span_needs_the_proofs_of_its_blocks() {
 fn a_writer_is_told_how_far_its_file_has_come() {
     let mut shard = Shard::default();
     let first = eden(shard.ok(start(ROOT, Some(blocks_span(0, 1000, 0x11, 4, 2)))));
-    let (file, cookie) = (first.file, first.cookie);
+    let file = first.file;
+    let cookie = first.cookie;
     let told = |shard: &Shard, cookie| match shard.read(Read::StatEden(pb::StatEden { file, cookie })) {
         Reply::StatEden(mut reply) => {
             eggs_shard_core::sign_blocks(&mut reply.blocks, &shard.cluster);

@@ -151,7 +151,8 @@ impl Place {
         if is_bucket != bucket.is_some() {
             return None;
         }
-        let (cut, complete_at) = (Time(reported.cut), Time(reported.complete_at));
+        let cut = Time(reported.cut);
+        let complete_at = Time(reported.complete_at);
         let age = (!cut.is_unset()).then(|| now.since(reported.has_all_until()));
         // `complete_at` stays while no file changes. The janitor then finds the bucket current after its cut.
         let is_idle = reported.problem.is_empty() && reported.current_at > reported.cut;

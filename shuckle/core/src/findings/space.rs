@@ -30,7 +30,8 @@ fn block_limit(map: &pb::ClusterMapReply) -> Option<Finding> {
     let near = map.block_services.iter().filter(is_near).collect::<Vec<_>>();
     let fullest = near.iter().min_by_key(|info| left(info))?;
     let title = disks::title(&near, "near the limit of blocks");
-    let (blocks, most) = (thousands(fullest.blocks), thousands(fullest.blocks_max));
+    let blocks = thousands(fullest.blocks);
+    let most = thousands(fullest.blocks_max);
     let text = format!("{title}: {} has {blocks} of {most}", away::place(fullest));
     let advice = "the limit follows memory: raise the setting `index-memory` of that host, by 1G for 8 million more blocks, \
                   and restart its block service. Or add disks";

@@ -22,7 +22,8 @@ impl Registry {
     }
 
     fn janitor(&mut self, boot: u64, outlooks: Vec<pb::RepairOutlook>, tasks: Vec<pb::JanitorTask>) {
-        let (host, address) = ("j".into(), format!("j:{boot}"));
+        let host = "j".into();
+        let address = format!("j:{boot}");
         self.ok(&Op::RegisterJanitor(pb::RegisterJanitor {
             boot,
             host,

@@ -96,7 +96,8 @@ impl Registry {
 }
 
 fn janitor(boot: u64, backups: Option<pb::BackupReport>) -> Op {
-    let (host, address) = ("j".to_owned(), "j:1".to_owned());
+    let host = "j".to_owned();
+    let address = "j:1".to_owned();
     Op::RegisterJanitor(pb::RegisterJanitor { boot, host, address, backups, ..Default::default() })
 }
 
@@ -303,7 +304,8 @@ fn a_lock_keeps_logins_from_giving_up_backups() {
     // A new leader in `eggsctl up` takes all disks for down until it hears of them.
     registry.restart(Duration::ZERO);
     for is_refused in [true, false] {
-        let (op, now) = (set_flags(&[1], flags::NO_READ), Time(registry.now));
+        let op = set_flags(&[1], flags::NO_READ);
+        let now = Time(registry.now);
         let refusal = registry.health.refusal_for_lock(&registry.table, &op, now, now).unwrap();
         assert_eq!(refusal.is_some(), is_refused);
         registry.pass(STALE_AFTER);
@@ -344,7 +346,8 @@ fn reports_reach_the_map_and_change_its_version_only_with_news() {
     // From here on only the janitor speaks, so nothing else changes.
     registry.pass(LATE_AFTER);
     registry.beat_janitor(1, registry.now);
-    let (version, logged) = (registry.version(), registry.logged);
+    let version = registry.version();
+    let logged = registry.logged;
     registry.pass(OVERDUE_AFTER);
     let last = registry.now;
     registry.beat_janitor(1, last);

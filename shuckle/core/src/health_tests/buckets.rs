@@ -6,7 +6,8 @@ use super::*;
 use crate::safety::Safety;
 
 fn serves(host: &str, path: &str) -> Op {
-    let (storage_class, failure_domain) = (CLASS_CLOUD.into(), "cloud".to_owned());
+    let storage_class = CLASS_CLOUD.into();
+    let failure_domain = "cloud".to_owned();
     let bucket =
         pb::BlockServiceReport { storage_class, failure_domain, path: path.into(), blocks: 1, ..report(50) };
     disks(&format!("{host}:2"), vec![bucket])

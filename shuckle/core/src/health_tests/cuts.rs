@@ -69,7 +69,8 @@ fn a_host_that_is_away_for_any_time_is_in_no_cut() {
 #[test]
 fn a_host_of_disks_whose_heartbeats_are_passed_on_does_not_reach_the_leader() {
     let mut registry = Registry::three(STALE_AFTER);
-    let (address, host) = ("d:1".to_owned(), "d".to_owned());
+    let address = "d:1".to_owned();
+    let host = "d".to_owned();
     let beat = Op::RegisterBlockServices(pb::RegisterBlockServices { address, host, ..Default::default() });
     let mut named = Vec::new();
     for is_passed_on in [[true; 6], [false; 6]].concat() {
@@ -85,7 +86,8 @@ fn a_host_of_disks_whose_heartbeats_are_passed_on_does_not_reach_the_leader() {
 #[test]
 fn a_host_whose_heartbeats_are_passed_on_now_and_then_is_in_no_cut() {
     let mut registry = Registry::three(STALE_AFTER);
-    let (address, host) = ("d:1".to_owned(), "d".to_owned());
+    let address = "d:1".to_owned();
+    let host = "d".to_owned();
     let beat = Op::RegisterBlockServices(pb::RegisterBlockServices { address, host, ..Default::default() });
     for is_passed_on in [true, true, false].repeat(4) {
         if is_passed_on {

@@ -91,7 +91,8 @@ fn expose(map: &mut Map) {
 
 /// Gives the disks 1 to 3 current backups, for which the janitor has had two hours.
 fn backups(map: &mut Map) -> &mut pb::BackupReport {
-    let (now, since) = (map.now + 120 * MINUTE, map.now);
+    let now = map.now + 120 * MINUTE;
+    let since = map.now;
     let place = |block_service| pb::BackupPlace { block_service, cut: now, since, ..Default::default() };
     map.backup_settings = Some(pb::BackupSettings::default());
     let report = pb::BackupReport { places: (1..=3).map(place).collect(), now, ..Default::default() };
@@ -102,7 +103,8 @@ fn backups(map: &mut Map) -> &mut pb::BackupReport {
 fn backup_bucket(map: &mut Map, cut: u64, contents: Option<u64>, problem: &str) {
     let report = backups(map);
     let ago = |minutes: u64| report.now - minutes * MINUTE;
-    let (cut, complete_at) = (ago(cut), contents.map_or(0, ago));
+    let cut = ago(cut);
+    let complete_at = contents.map_or(0, ago);
     let place =
         pb::BackupPlace { block_service: 4, cut, complete_at, problem: problem.into(), ..Default::default() };
     report.places.push(place);

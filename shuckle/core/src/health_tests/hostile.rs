@@ -122,7 +122,8 @@ fn hostile() -> impl Strategy<Value = Op> {
             |(boot, host, address, state, kind, id)| {
                 let task = pb::JanitorTask { kind, about: id, state, bytes_done: boot, ..Default::default() };
                 let job = pb::JobProgress { id, done: boot == 1, ..Default::default() };
-                let (tasks, jobs) = (vec![task], vec![job]);
+                let tasks = vec![task];
+                let jobs = vec![job];
                 Op::RegisterJanitor(pb::RegisterJanitor {
                     boot,
                     host,

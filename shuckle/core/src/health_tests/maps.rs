@@ -40,7 +40,8 @@ impl Registry {
             bytes_done: n,
             ..Default::default()
         };
-        let (host, address) = ("j".into(), "j:1".into());
+        let host = "j".into();
+        let address = "j:1".into();
         self.ok(&Op::RegisterJanitor(pb::RegisterJanitor {
             boot: 1,
             host,
@@ -67,7 +68,9 @@ fn two_thousand_clients_of_a_busy_cluster_share_few_builds_and_get_no_map() {
     let mut registry = Registry::settled();
     let mut versions: Vec<u64> = (0..CLIENTS).map(|_| registry.routes(0).version).collect();
     assert_eq!(registry.health.map_builds(), 1);
-    let (logged, per_second, mut bytes) = (registry.logged, CLIENTS / RENEWS_EVERY, 0);
+    let logged = registry.logged;
+    let per_second = CLIENTS / RENEWS_EVERY;
+    let mut bytes = 0;
     for request in 0..SECONDS * per_second {
         if request % (per_second / 10) == 0 {
             registry.busy(2 + (request * 10 / per_second) as u64);
@@ -86,7 +89,8 @@ fn two_thousand_clients_of_a_busy_cluster_share_few_builds_and_get_no_map() {
         };
         registry.ok(&Op::RegisterMount(pb::RegisterMount { mount: Some(mount), has_ended: false }));
     }
-    let (requests, builds) = (SECONDS * per_second, registry.health.map_builds() as usize);
+    let requests = SECONDS * per_second;
+    let builds = registry.health.map_builds() as usize;
     println!(
         "{requests} requests: {builds} builds, {bytes} bytes; a whole map has {}",
         length(registry.map())

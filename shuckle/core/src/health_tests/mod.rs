@@ -227,7 +227,8 @@ pub(crate) fn set_flags(ids: &[u64], set: u32) -> Op {
 
 /// As the start `boot` of a daemon says it.
 fn disks_of(boot: u64, address: &str, block_services: Vec<pb::BlockServiceReport>) -> Op {
-    let (address, failure_domain) = (address.into(), "rack".into());
+    let address = address.into();
+    let failure_domain = "rack".into();
     let level = LEVEL;
     Op::RegisterBlockServices(pb::RegisterBlockServices {
         address,

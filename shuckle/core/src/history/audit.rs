@@ -64,7 +64,8 @@ pub fn audited<T: Table + ?Sized>(
         },
         _ => entry.object,
     };
-    let (user, object) = (mount_text(entry.user.as_bytes()), mount_text(object.as_bytes()));
+    let user = mount_text(entry.user.as_bytes());
+    let object = mount_text(object.as_bytes());
     Ok(pb::RegistryCommand { audit: Some(pb::AuditEntry { user, object, ..entry }), ..command })
 }
 

@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn the_busiest_clients_of_an_hour_are_kept_among_many() {
-        let (mut busiest, start) = (Busiest::default(), Time(1));
+        let mut busiest = Busiest::default();
+        let start = Time(1);
         let report =
             |name: String, block_requests| pb::Activity { name, block_requests, ..Default::default() };
         busiest.add(&report("busy".to_owned(), 5), start);

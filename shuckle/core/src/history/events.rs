@@ -56,12 +56,14 @@ impl Watcher {
                 self.0.insert(key.clone(), Seen { is_present: true, changed: (now, time), ends: 0 });
             }
         }
-        let (mut events, mut room) = (Vec::new(), PROBLEMS_MAX.saturating_sub(open.len()));
+        let mut events = Vec::new();
+        let mut room = PROBLEMS_MAX.saturating_sub(open.len());
         for (key, seen) in &mut self.0 {
             if seen.is_present != present.contains_key(key) {
                 (seen.is_present, seen.changed) = (!seen.is_present, (now, time));
             }
-            let (lasted, at) = (now.since(seen.changed.0), seen.changed.1.0);
+            let lasted = now.since(seen.changed.0);
+            let at = seen.changed.1.0;
             let calm = CALM_MIN.saturating_mul(2u32.saturating_pow(seen.ends)).min(CALM_MAX);
             match (present.get(key), open.get(key)) {
                 _ if events.len() >= EVENTS_PER_LOOK_MAX => {}
@@ -71,8 +73,8 @@ impl Watcher {
                 }
                 (None, Some(problem)) if lasted >= calm => {
                     seen.ends += 1;
-                    let (text, severity) =
-                        (problems::ending(problem, map, &present), pb::Severity::Info.into());
+                    let text = problems::ending(problem, map, &present);
+                    let severity = pb::Severity::Info.into();
                     events.push(pb::ClusterEvent { at, ended: true, text, severity, ..problem.clone() });
                 }
                 _ => {}
@@ -124,6 +126,7 @@ pub(crate) fn happened(
     if !super::is_stored(tx)? {
         return Ok(());
     }
-    let (kind, host) = (kind.to_owned(), host.to_owned());
+    let kind = kind.to_owned();
+    let host = host.to_owned();
     EVENTS.push(tx, |id| pb::ClusterEvent { id, at: time.0, kind, host, text, ..Default::default() })
 }

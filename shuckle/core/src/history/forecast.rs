@@ -64,14 +64,16 @@ pub(super) fn forecast(samples: &[pb::Sample], usable_bytes: Option<u64>) -> Opt
 fn growth(points: &[Point]) -> Option<(f64, f64)> {
     let days = Some(-points.first()?.0).filter(|days| *days >= HISTORY_DAYS_MIN)?;
     let (early, late) = points.split_at(points.partition_point(|point| point.0 < -days / 2.0));
-    let (whole, slower_half) = (slope(points)?, slope(early)?.min(slope(late)?));
+    let whole = slope(points)?;
+    let slower_half = slope(early)?.min(slope(late)?);
     Some((if whole > 0.0 && slower_half >= whole * HALF_GROWTH_MIN { whole } else { 0.0 }, days))
 }
 
 /// `None` with fewer than two points.
 fn slope(points: &[Point]) -> Option<f64> {
     let mean = |of: fn(&Point) -> f64| points.iter().map(of).sum::<f64>() / points.len() as f64;
-    let (mean_x, mean_y) = (mean(|point| point.0), mean(|point| point.1));
+    let mean_x = mean(|point| point.0);
+    let mean_y = mean(|point| point.1);
     let variance: f64 = points.iter().map(|(x, _)| (x - mean_x) * (x - mean_x)).sum();
     let covariance: f64 = points.iter().map(|(x, y)| (x - mean_x) * (y - mean_y)).sum();
     (variance > 0.0).then(|| covariance / variance)

@@ -38,7 +38,8 @@ struct Found(Problems);
 impl Found {
     /// The first text for a key stays.
     fn add(&mut self, kind: String, (host, disk): (&str, u64), severity: pb::Severity, text: &str) {
-        let (host, text) = (host.to_owned(), mount_text(text.as_bytes()));
+        let host = host.to_owned();
+        let text = mount_text(text.as_bytes());
         let event =
             pb::ClusterEvent { kind, host, disk, severity: severity.into(), text, ..Default::default() };
         self.0.entry(key(&event)).or_insert(event);

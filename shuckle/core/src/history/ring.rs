@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn the_newest_rows_are_kept_and_paged() {
-        let (ring, table) = (Ring { tag: b"X", rows_max: 4 }, MemoryTable::default());
+        let ring = Ring { tag: b"X", rows_max: 4 };
+        let table = MemoryTable::default();
         let mut tx: Tx<'_> = Tx::new(&table, StateHash::default());
         for _ in 0..7 {
             ring.push(&mut tx, |id| pb::AuditEntry { id, ..Default::default() }).unwrap();

@@ -176,7 +176,8 @@ pub(super) fn store(tx: &mut Tx<'_>, part: &pb::Sample) -> Result<(), TableError
     let mut row = schema::sample(tx, start)?.unwrap_or(pb::Sample { start, ..Default::default() });
     row.add(part);
     tx.put(schema::sample_key(start), row.encode_to_vec())?;
-    let (first, kept) = (schema::sample_key(0), schema::sample_key(MONTH.start(start)));
+    let first = schema::sample_key(0);
+    let kept = schema::sample_key(MONTH.start(start));
     for (key, _) in tx.page(&first, &kept, MONTH.steps as usize)? {
         tx.delete(key)?;
     }

@@ -38,7 +38,8 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     for run in 0..setup.runs {
         setup.turn.pass().await;
         let [ours, theirs] = paths(run);
-        let (cluster, client) = (&cluster, &client);
+        let cluster = &cluster;
+        let client = &client;
         let library =
             costed_warm(cluster, async || large::put(client, &ours, GIB, random, &options).await).await?;
         let words = [OsStr::new("put"), source.as_os_str(), OsStr::new(&theirs)];
@@ -49,7 +50,8 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
     for run in 0..setup.runs {
         setup.turn.pass().await;
         let [ours, theirs] = paths(run);
-        let (cluster, client) = (&cluster, &client);
+        let cluster = &cluster;
+        let client = &client;
         // Both are read from the page cache, whatever it has lost since they were written.
         large::get(client, &ours).await?;
         let library = costed_warm(cluster, async || large::get(client, &ours).await).await?;

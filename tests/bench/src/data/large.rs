@@ -30,8 +30,12 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
             continue;
         }
         let blocks = code.data + code.parity;
-        let (mut puts, mut gets, mut degraded) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut written, mut fsyncs, mut ratio) = (Vec::new(), Vec::new(), Vec::new());
+        let mut puts = Vec::new();
+        let mut gets = Vec::new();
+        let mut degraded = Vec::new();
+        let mut written = Vec::new();
+        let mut fsyncs = Vec::new();
+        let mut ratio = Vec::new();
         let cluster = Cluster::start_with_disks(&setup.eggsctl, &setup.scratch.fresh("cluster")?, blocks)?;
         setup.settle(&cluster).await;
         let client = cluster.client().await?;

@@ -92,7 +92,9 @@ struct Cost {
 async fn costed(cluster: &Cluster, work: impl AsyncFnOnce() -> Result<()>) -> Result<Cost> {
     // What was done before, and is still to be written, would count.
     rustix::fs::sync();
-    let (cpu, written, fsyncs) = (cluster.cpu()?, written(cluster)?, fsyncs(cluster)?);
+    let cpu = cluster.cpu()?;
+    let written = written(cluster)?;
+    let fsyncs = fsyncs(cluster)?;
     let began = Instant::now();
     work().await?;
     let seconds = began.elapsed().as_secs_f64();

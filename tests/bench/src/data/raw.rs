@@ -47,7 +47,8 @@ pub fn rows(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<()> {
 fn coded(total: u64, random: &Bytes, data: u32, parity: u32) -> Result<Sample> {
     let size = random.len() as u32;
     let layout = Layout::choose(size, data, parity, CELL_BYTES)?;
-    let (mut spare, mut span) = (Vec::new(), BytesMut::with_capacity(layout.capacity()));
+    let mut spare = Vec::new();
+    let mut span = BytesMut::with_capacity(layout.capacity());
     span.extend_from_slice(random);
     timed(total, || {
         for _ in 0..total / u64::from(size) {
@@ -81,7 +82,8 @@ fn loopback(total: u64, random: &Bytes) -> Result<Sample> {
     timed(total, || {
         let receiver = std::thread::spawn(move || -> std::io::Result<u64> {
             let (mut stream, _) = listener.accept()?;
-            let (mut buffer, mut received) = (vec![0; CHUNK], 0);
+            let mut buffer = vec![0; CHUNK];
+            let mut received = 0;
             loop {
                 match stream.read(&mut buffer)? {
                     0 => return Ok(received),
@@ -102,7 +104,8 @@ fn loopback(total: u64, random: &Bytes) -> Result<Sample> {
 
 /// Times some work on `total` bytes.
 pub fn timed(total: u64, work: impl FnOnce() -> Result<()>) -> Result<Sample> {
-    let (cpu, began) = (measure::cpu_seconds("self")?, Instant::now());
+    let cpu = measure::cpu_seconds("self")?;
+    let began = Instant::now();
     work()?;
     let took = began.elapsed().as_secs_f64();
     let cpu = measure::cpu_seconds("self")? - cpu;

@@ -31,7 +31,8 @@ const ROWS: [Rows; 3] = [
 
 impl Rows {
     fn names(&self) -> [String; 4] {
-        let (put, get) = (format!("put_{}", self.size), format!("get_{}", self.size));
+        let put = format!("put_{}", self.size);
+        let get = format!("get_{}", self.size);
         [put.clone(), format!("{put}_fsyncs"), format!("{put}_written"), get]
     }
 }
@@ -48,7 +49,8 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         let [mut puts, mut gets, mut fsyncs, mut written]: [Vec<Sample>; 4] = Default::default();
         for run in 0..setup.runs {
             setup.turn.pass().await;
-            let (mut inodes, mut files) = (Vec::new(), 0);
+            let mut inodes = Vec::new();
+            let mut files = 0;
             let cost = costed(&cluster, async || {
                 let began = Instant::now();
                 while files == 0 || began.elapsed() < setup.run_time {

@@ -22,9 +22,12 @@ pub(super) async fn run(run: &mut Run<'_>) -> Result<()> {
     run.setup.run_eggsctl(&cluster, &["policy", "set", "/steady", "keep=1s", "--now"])?;
     run.put_tree(&cluster, &tree, "/steady/tree")?;
     let began = Instant::now();
-    let (mut rate, mut share) = (0.0, 0.0);
+    let mut rate = 0.0;
+    let mut share = 0.0;
     for fifth in 1..=5 {
-        let (since, before, mut replaced) = (Instant::now(), collected(&cluster), 0);
+        let since = Instant::now();
+        let before = collected(&cluster);
+        let mut replaced = 0;
         while replaced == 0 || began.elapsed() < whole * fifth / 5 {
             run.put_tree(&cluster, &tree, "/steady/tree")?;
             replaced += DIRECTORIES * FILES_IN_EACH;

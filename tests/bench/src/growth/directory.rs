@@ -30,7 +30,8 @@ pub(super) async fn run(run: &mut Run<'_>) -> Result<()> {
     }
     run.row("directory_lookup", "ms", began.elapsed().as_secs_f64() * 1e3 / LOOKUPS as f64);
 
-    let (began, mut listed) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut listed = 0;
     let mut listing = directory.list(ListOptions::default());
     while let Some(page) = listing.next_page().await? {
         listed += page.len() as u64;

@@ -87,7 +87,8 @@ pub(super) async fn run(run: &mut Run<'_>, cluster: &Cluster, client: &Client) -
         for tree in from..to {
             put_tree(client, tree).await?;
         }
-        let (used, files) = (Used::now(cluster)?, (to - from) * FILES_IN_TREE);
+        let used = Used::now(cluster)?;
+        let files = (to - from) * FILES_IN_TREE;
         used.say(&before, files, to * FILES_IN_TREE, &run.data)?;
         if to == trees {
             run.row("import_last_written", "B/file", used.since(&before, files).written_bytes);

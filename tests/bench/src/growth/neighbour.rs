@@ -47,12 +47,14 @@ pub(super) async fn run(run: &mut Run<'_>, cluster: &Cluster) -> Result<()> {
         Ok(())
     };
     neighbour.beside(run, "idle", idle).await?;
-    let (before, own_cpu) = (Used::now(cluster)?, measure::cpu_seconds("self")?);
+    let before = Used::now(cluster)?;
+    let own_cpu = measure::cpu_seconds("self")?;
     let import = |run: &Run<'_>| {
         (0..IMPORTS).try_for_each(|number| run.put_tree(cluster, &tree, &format!("/bulk/put-{number}")))
     };
     neighbour.beside(run, "busy", import).await?;
-    let (after, files) = (Used::now(cluster)?, IMPORTS * FILES_IN_TREE);
+    let after = Used::now(cluster)?;
+    let files = IMPORTS * FILES_IN_TREE;
     let client_cpu = measure::cpu_seconds("self")? - own_cpu;
     run.row("neighbour_put", "files/s", after.since(&before, files).files_per_second);
     run.row("neighbour_put_client_cpu", "µs/file", client_cpu * 1e6 / files as f64);
@@ -95,7 +97,8 @@ impl Neighbour {
     ) -> Result<Vec<Duration>> {
         let mut waits = Vec::new();
         while !done.is_cancelled() {
-            let (name, began) = (format!("{phase}-{}", waits.len()), Instant::now());
+            let name = format!("{phase}-{}", waits.len());
+            let began = Instant::now();
             match request {
                 Request::Read => {
                     let file = self.client.open("/neighbour/file").await?;

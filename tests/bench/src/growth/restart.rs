@@ -52,7 +52,8 @@ pub(super) async fn again(
         let removed = marks.filter(|mark| std::fs::remove_file(mark).is_ok()).count();
         anyhow::ensure!(removed >= usize::from(run.replicas), "only {removed} stores had a written.boot");
     }
-    let (began, mut asking) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut asking = None;
     // A client does not wait for the program to say that it is ready.
     let cluster = run.start(|command| {
         asking =
@@ -60,7 +61,8 @@ pub(super) async fn again(
     })?;
     let first = asking.context("up has no --listen")?.await??;
     until_all_serve(&cluster).await?;
-    let (all, pid) = (began.elapsed(), cluster.pid().context("not our cluster")?);
+    let all = began.elapsed();
+    let pid = cluster.pid().context("not our cluster")?;
     run.row(&format!("{row}_first"), "s", first.as_secs_f64());
     run.row(&format!("{row}_all"), "s", all.as_secs_f64());
     run.row(&format!("{row}_cpu"), "s", measure::cpu_seconds(&pid.to_string())?);

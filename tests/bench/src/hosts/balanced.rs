@@ -67,7 +67,8 @@ fn is_whole(map: &pb::ClusterMapReply) -> bool {
     for shard in map.groups.iter().filter(|place| place.group < u32::from(SHARDS)) {
         *led.entry(shard.leader).or_default() += 1;
     }
-    let (least, most) = (led.values().min().copied(), led.values().max().copied());
+    let least = led.values().min().copied();
+    let most = led.values().max().copied();
     let is_even = least.zip(most).is_some_and(|(least, most)| most - least < UNEVEN_LEADERS);
     let is_replicated = |place: &pb::GroupPlace| place.alive && place.voters.len() == HOSTS;
     let disks = map.block_services.iter().filter(|disk| writable(disk.flags)).count();

@@ -72,7 +72,8 @@ impl Operation {
 
     async fn run(self, worker: Arc<Worker>, n: u64, contents: Bytes) -> Result<()> {
         let directory = &worker.directory;
-        let (new, old) = (format!("file-{n}"), format!("file-{}", n % FILES));
+        let new = format!("file-{n}");
+        let old = format!("file-{}", n % FILES);
         match self {
             Operation::Create => {
                 directory.make(new).file("").await?;
@@ -96,7 +97,8 @@ impl Operation {
 }
 
 pub async fn run(setup: &Arc<Setup>, report: &mut Report) -> Result<()> {
-    let (setup, mut rows) = (Arc::clone(setup), report.without_rows());
+    let setup = Arc::clone(setup);
+    let mut rows = report.without_rows();
     // Each build has a network of its own, and a thread that waits for it.
     let (_wanted, unwanted) = oneshot::channel();
     let measured = spawn_blocking(move || run_in_network(&setup, &mut rows, unwanted).map(|()| rows));

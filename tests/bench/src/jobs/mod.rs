@@ -140,7 +140,8 @@ fn take_turns(places: &mut [Place], input: &Input, rounds: u32) -> Result<()> {
 /// The times of a job in all places, and the ratios and counts of the mounts.
 fn rows(report: &mut Report, places: &[Place], row: &str, clients: u32) {
     for place in places.iter().filter(|place| !place.runs(row).is_empty()) {
-        let (runs, suffix) = (place.runs(row), &place.suffix);
+        let runs = place.runs(row);
+        let suffix = &place.suffix;
         let times = runs.iter().map(|run| run.time).collect::<Vec<_>>();
         report.row(format!("{row}{suffix}"), clients, "s/job", &times);
         if let Some(ratios) = ratios(place, places, row) {

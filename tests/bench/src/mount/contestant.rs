@@ -50,7 +50,8 @@ struct Work {
 
 impl Contestant {
     pub fn new(suffix: &str, root: String, files: impl Files + 'static) -> Contestant {
-        let (suffix, files) = (suffix.to_owned(), Box::new(files));
+        let suffix = suffix.to_owned();
+        let files = Box::new(files);
         Contestant { suffix, root, files, rival: None, mounted: None, samples: BTreeMap::new() }
     }
 
@@ -115,7 +116,8 @@ pub fn drop_caches() -> Result<()> {
 
 /// Lets threads do the operation of a phase, each as often as its limit says, and at least once. None begins another one after `time`.
 fn run(files: &dyn Files, phase: &Phase, at: &str, limits: &[u32], time: Duration) -> Result<Work> {
-    let (cpu, began) = (machine_cpu_seconds()?, Instant::now());
+    let cpu = machine_cpu_seconds()?;
+    let began = Instant::now();
     let one = |thread: u32, limit: u32| {
         let mut done = 0;
         while done < limit && (done == 0 || began.elapsed() < time) {

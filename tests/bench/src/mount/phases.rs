@@ -145,8 +145,8 @@ const fn names(operations: u32) -> [Phase; 9] {
             row: "rename",
             after: Some("stat"),
             operation: |at, thread, n| {
-                let (from, to) =
-                    (format!("{at}/shared/file-{thread}-{n}"), format!("{at}/shared/new-{thread}-{n}"));
+                let from = format!("{at}/shared/file-{thread}-{n}");
+                let to = format!("{at}/shared/new-{thread}-{n}");
                 Rename(from, to)
             },
             ..create
@@ -155,8 +155,8 @@ const fn names(operations: u32) -> [Phase; 9] {
             row: "rename_across",
             after: Some("create"),
             operation: |at, thread, n| {
-                let (from, to) =
-                    (format!("{at}/own-{thread}/file-{n}"), format!("{at}/other-{thread}/file-{n}"));
+                let from = format!("{at}/own-{thread}/file-{n}");
+                let to = format!("{at}/other-{thread}/file-{n}");
                 Rename(from, to)
             },
             ..create

@@ -99,7 +99,9 @@ impl Files for Posix {
 impl Posix {
     fn read_large(&self, path: &str) -> Result<()> {
         let mut file = File::open(path)?;
-        let (mut buffer, mut crc, mut length) = (vec![0; READ_BYTES], crc32fast::Hasher::new(), 0);
+        let mut buffer = vec![0; READ_BYTES];
+        let mut crc = crc32fast::Hasher::new();
+        let mut length = 0;
         loop {
             let read = file.read(&mut buffer)?;
             if read == 0 {

@@ -69,17 +69,20 @@ impl Endpoint {
 
     /// Reads ranges of a presigned object for `time`, and compares them with `source`. Returns how many it has read.
     pub fn read_at_random(&self, target: &str, source: &File, time: Duration) -> Result<u64> {
-        let (began, done) = (Instant::now(), AtomicU64::new(0));
+        let began = Instant::now();
+        let done = AtomicU64::new(0);
         let last = source.metadata()?.len() - RANGE_BYTES as u64;
         at_once(0..CLIENTS, |client| {
             let stream = TcpStream::connect(self.address)?;
             stream.set_read_timeout(Some(ANSWER_MAX))?;
-            let (mut answers, mut random) =
-                (BufReader::new(&stream), ChaCha8Rng::seed_from_u64(client.into()));
-            let (mut got, mut wanted) = (vec![0; RANGE_BYTES], vec![0; RANGE_BYTES]);
+            let mut answers = BufReader::new(&stream);
+            let mut random = ChaCha8Rng::seed_from_u64(client.into());
+            let mut got = vec![0; RANGE_BYTES];
+            let mut wanted = vec![0; RANGE_BYTES];
             while began.elapsed() < time {
                 let first = random.random_range(0..=last);
-                let (host, end) = (self.address, first + RANGE_BYTES as u64 - 1);
+                let host = self.address;
+                let end = first + RANGE_BYTES as u64 - 1;
                 let request =
                     format!("GET {target} HTTP/1.1\r\nHost: {host}\r\nRange: bytes={first}-{end}\r\n\r\n");
                 (&stream).write_all(request.as_bytes())?;
@@ -105,7 +108,8 @@ impl Endpoint {
     ) -> Result<impl FnOnce() -> Result<()> + use<>> {
         let begun = output(self.curl(&format!("{object}?uploads=")).args(["--request", "POST"]))?;
         let id = begun.split_once("<UploadId>").and_then(|(_, rest)| rest.split_once('<'));
-        let (id, mut parts) = (id.with_context(|| begun.clone())?.0, String::new());
+        let id = id.with_context(|| begun.clone())?.0;
+        let mut parts = String::new();
         for number in 1..=count {
             let mut put = self.curl(&format!("{object}?partNumber={number}&uploadId={id}"));
             let tag = output(put.args(["--write-out", "%header{etag}", "--upload-file"]).arg(part))?;

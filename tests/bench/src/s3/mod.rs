@@ -134,9 +134,11 @@ impl Turn<'_> {
         rustix::fs::sync();
         let cpu =
             || self.endpoint.processes.iter().map(|pid| cpu_seconds(&pid.to_string())).sum::<Result<f64>>();
-        let (before, began) = (cpu()?, Instant::now());
+        let before = cpu()?;
+        let began = Instant::now();
         let done = work().with_context(|| row.to_owned())? as f64;
-        let (seconds, cpu) = (began.elapsed().as_secs_f64(), cpu()? - before);
+        let seconds = began.elapsed().as_secs_f64();
+        let cpu = cpu()? - before;
         let (units, for_cpu) =
             if unit == "MB/s" { (done / 1e6, done / (1024 * MIB) as f64) } else { (done, done) };
         self.add(
@@ -165,7 +167,8 @@ impl Turn<'_> {
 
     /// The directory of this round's files of one kind. The first system that asks makes them.
     fn source(&self, kind: &str) -> Result<PathBuf> {
-        let (directory, sizes) = (self.setup.scratch.path().join("sources").join(kind), self.sizes());
+        let directory = self.setup.scratch.path().join("sources").join(kind);
+        let sizes = self.sizes();
         let (count, bytes) = match kind {
             "1kib" => (sizes.small_files, 1 << 10),
             "64kib" => (sizes.small_files, 64 << 10),
@@ -187,7 +190,9 @@ impl Turn<'_> {
 
     /// Copies the files of one kind in and out, and compares them.
     fn put_and_get(&mut self, kind: &str, [put, get]: [&str; 2]) -> Result<()> {
-        let (source, prefix, endpoint) = (self.source(kind)?, self.prefix(kind), self.endpoint);
+        let source = self.source(kind)?;
+        let prefix = self.prefix(kind);
+        let endpoint = self.endpoint;
         let back = self.setup.scratch.fresh("back")?;
         let (unit, done) = match kind {
             "large" => ("MB/s", self.sizes().large_mib * MIB),
@@ -200,7 +205,9 @@ impl Turn<'_> {
 
     fn tiny(&mut self) -> Result<()> {
         self.put_and_get("1kib", ["put_1kib", "get_1kib"])?;
-        let (prefix, count, endpoint) = (self.prefix("1kib"), self.sizes().small_files, self.endpoint);
+        let prefix = self.prefix("1kib");
+        let count = self.sizes().small_files;
+        let endpoint = self.endpoint;
         let commands = self.setup.scratch.path().join("commands");
         std::fs::write(
             &commands,
@@ -213,8 +220,10 @@ impl Turn<'_> {
 
     fn large(&mut self) -> Result<()> {
         self.put_and_get("large", ["put_large", "get_large"])?;
-        let (object, endpoint) = (format!("{}/{}", self.prefix("large"), key(0)), self.endpoint);
-        let (source, time) = (File::open(self.source("large")?.join(key(0)))?, self.setup.run_time);
+        let object = format!("{}/{}", self.prefix("large"), key(0));
+        let endpoint = self.endpoint;
+        let source = File::open(self.source("large")?.join(key(0)))?;
+        let time = self.setup.run_time;
         let target = endpoint.presign(&object)?;
         self.time("range_64kib", CLIENTS, "ops/s", || endpoint.read_at_random(&target, &source, time))?;
         let words = ["cp".to_owned(), format!("s3://{object}"), format!("s3://{OTHER_BUCKET}/{object}")];
@@ -223,7 +232,8 @@ impl Turn<'_> {
     }
 
     fn complete(&mut self) -> Result<()> {
-        let (endpoint, object) = (self.endpoint, self.prefix("parts"));
+        let endpoint = self.endpoint;
+        let object = self.prefix("parts");
         let count = self.sizes().large_mib * MIB / PART_BYTES;
         let complete = endpoint.upload_parts(&object, &self.source("part")?.join(key(0)), count)?;
         self.time_and_weigh("complete", "parts/s", || complete().map(|()| count))?;
@@ -234,7 +244,9 @@ impl Turn<'_> {
     }
 
     fn list(&mut self) -> Result<()> {
-        let (endpoint, keys, prefix) = (self.endpoint, self.sizes().keys, format!("{BUCKET}/listed"));
+        let endpoint = self.endpoint;
+        let keys = self.sizes().keys;
+        let prefix = format!("{BUCKET}/listed");
         if self.round == 0 {
             endpoint.put(&self.source("listed")?, &prefix)?;
         }
@@ -253,7 +265,8 @@ fn key(number: u64) -> String {
 /// Makes a file of random bytes, and its directory.
 fn fill(path: &Path, bytes: u64, random: &mut ChaCha8Rng) -> Result<()> {
     std::fs::create_dir_all(path.parent().context("a directory")?)?;
-    let (mut file, mut buffer) = (File::create(path)?, vec![0; bytes.min(MIB) as usize]);
+    let mut file = File::create(path)?;
+    let mut buffer = vec![0; bytes.min(MIB) as usize];
     (0..bytes.div_ceil(MIB)).try_for_each(|_| {
         random.fill_bytes(&mut buffer);
         Ok(file.write_all(&buffer)?)

@@ -82,9 +82,11 @@ pub struct Servers {
 impl Servers {
     /// Starts the systems, each with two empty buckets.
     pub async fn start(setup: &Setup, systems: impl Iterator<Item = System>) -> Result<Servers> {
-        let (data, address) = (setup.scratch.fresh("cluster")?, reserve_port());
+        let data = setup.scratch.fresh("cluster")?;
+        let address = reserve_port();
         let cluster = Cluster::start_with_gateway(&setup.eggsctl, &data, address)?;
-        let (mut endpoints, mut peers) = (Vec::new(), Vec::new());
+        let mut endpoints = Vec::new();
+        let mut peers = Vec::new();
         let (own, others): (BTreeSet<_>, BTreeSet<_>) =
             systems.partition(|system| system.programs().is_empty());
         for system in others {
@@ -117,7 +119,8 @@ impl Servers {
             let key: serde_json::Value =
                 serde_json::from_str(&eggsctl(&format!("s3 key add {name} --root /{name} --json"))?)?;
             let text = |field: &'static str| key[field].as_str().map(str::to_owned).context(field);
-            let (key_id, secret) = (text("access_key_id")?, text("secret_access_key")?);
+            let key_id = text("access_key_id")?;
+            let secret = text("secret_access_key")?;
             endpoints.push((
                 system,
                 Endpoint { address, key_id, secret, processes: Vec::from_iter(cluster.pid()) },

@@ -71,7 +71,8 @@ impl Files {
     /// Reads each file from beginning to end.
     pub fn read(self, root: &Path, threads: u32) -> Result<()> {
         self.each(root, threads, |path, number| {
-            let (file, mut buffer) = (File::open(path)?, vec![0; MIB.min(self.bytes) as usize]);
+            let file = File::open(path)?;
+            let mut buffer = vec![0; MIB.min(self.bytes) as usize];
             self.pieces()
                 .try_for_each(|(offset, length)| check(&file, number, offset, &mut buffer[..length as usize]))
         })
@@ -79,8 +80,11 @@ impl Files {
 
     /// Reads pages of the first file for `time`, but at most a sixteenth of them: the kernel keeps them. Returns how many it has read.
     pub fn read_at_random(self, root: &Path, time: Duration) -> Result<f64> {
-        let (file, pages) = (File::open(self.path(root, 0))?, self.bytes / PAGE_BYTES);
-        let (began, mut random, mut done) = (Instant::now(), ChaCha8Rng::seed_from_u64(1), 0);
+        let file = File::open(self.path(root, 0))?;
+        let pages = self.bytes / PAGE_BYTES;
+        let began = Instant::now();
+        let mut random = ChaCha8Rng::seed_from_u64(1);
+        let mut done = 0;
         while done == 0 || done < pages / 16 && began.elapsed() < time {
             check(&file, 0, random.random_range(0..pages) * PAGE_BYTES, &mut [0; PAGE_BYTES as usize])?;
             done += 1;
@@ -117,8 +121,8 @@ mod tests {
 
     #[test]
     fn a_wrong_byte_fails_a_read() {
-        let (root, files) =
-            (tempfile::tempdir().unwrap(), Files { directory: "d", count: 3, bytes: MIB + 5 });
+        let root = tempfile::tempdir().unwrap();
+        let files = Files { directory: "d", count: 3, bytes: MIB + 5 };
         files.write(root.path(), 2).unwrap();
         files.read(root.path(), 2).unwrap();
         let last = File::options().write(true).open(files.path(root.path(), 2)).unwrap();

@@ -109,7 +109,8 @@ struct Turn<'a> {
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     // First, because only root can do it.
     drop_caches()?;
-    let (stage, sizes) = (Stage::start(setup)?, setup.sizes);
+    let stage = Stage::start(setup)?;
+    let sizes = setup.sizes;
     stage.cluster.settle().await;
     for (directory, policy) in [("/cloud", "block=CLOUD"), ("/copied", "cloud=1s")] {
         run_command(stage.command(System::Eggs).args(["mkdir", directory]))?;
@@ -175,7 +176,8 @@ impl Turn<'_> {
     ) -> Result<f64> {
         let timed = self.stage.mounted(hosts, |at| {
             drop_caches()?;
-            let (cpu, began) = (machine_cpu_seconds()?, Instant::now());
+            let cpu = machine_cpu_seconds()?;
+            let began = Instant::now();
             Ok((work(at)?, began.elapsed().as_secs_f64(), machine_cpu_seconds()? - cpu))
         });
         let (done, seconds, cpu) = timed.context(row)?;
@@ -214,7 +216,9 @@ impl Turn<'_> {
     }
 
     fn large(&mut self) -> Result<()> {
-        let (files, hosts, time) = (self.sizes.large(), [self.host], self.stage.setup.run_time);
+        let files = self.sizes.large();
+        let hosts = [self.host];
+        let time = self.stage.setup.run_time;
         self.stream("large_cold", &hosts, files)?;
         self.warm(files)?;
         self.stream("large_cached", &hosts, files)?;
@@ -222,7 +226,8 @@ impl Turn<'_> {
     }
 
     fn small(&mut self) -> Result<()> {
-        let (files, hosts) = (self.sizes.small(), [self.host]);
+        let files = self.sizes.small();
+        let hosts = [self.host];
         let read = |threads| move |at: &[PathBuf]| files.read(&at[0], threads).map(|()| files.count as f64);
         self.time(("small_cold", MANY, "files/s"), &hosts, read(MANY))?;
         self.warm(files)?;
@@ -230,8 +235,8 @@ impl Turn<'_> {
     }
 
     fn four_hosts(&mut self) -> Result<()> {
-        let (files, hosts) =
-            (self.sizes.shared(), (0..HOSTS).map(|number| Host { number, ..self.host }).collect::<Vec<_>>());
+        let files = self.sizes.shared();
+        let hosts = (0..HOSTS).map(|number| Host { number, ..self.host }).collect::<Vec<_>>();
         let serving = hosts.iter().filter(|host| host.system == System::Eggs);
         let servers = serving.map(|&host| self.stage.serve(host, None)).collect::<Result<Vec<Server>>>()?;
         let sent = self.sent(files, |turn| turn.stream("four_hosts", &hosts, files).map(drop))?;
@@ -242,7 +247,9 @@ impl Turn<'_> {
 
     /// One peer has the file. It and the bucket each get half of the rate, so that both together need no more CPU than other rows.
     fn hybrid(&mut self) -> Result<()> {
-        let (files, rate, host) = (self.sizes.shared(), self.sizes.bucket_rate * 500_000, self.host);
+        let files = self.sizes.shared();
+        let rate = self.sizes.bucket_rate * 500_000;
+        let host = self.host;
         if rate == 0 {
             eprintln!("hybrid needs a --bucket-rate, and is left out");
             return Ok(());
@@ -273,7 +280,8 @@ impl Turn<'_> {
 
     /// Three passes in one mount, over twice the size of its cache. Half of the bytes is the most that can hit.
     fn scan(&mut self) -> Result<()> {
-        let (files, stage) = (self.sizes.scanned(), self.stage);
+        let files = self.sizes.scanned();
+        let stage = self.stage;
         let sent = stage.mounted(&[Host { cache_mib: files.count / 2, ..self.host }], |at| {
             let mut pass = || self.sent(files, |_| drop_caches().and_then(|()| files.read(&at[0], MANY / 4)));
             pass()?;
@@ -286,9 +294,12 @@ impl Turn<'_> {
 
     /// A tree goes to the bucket and back. That of EggsFS is on the cluster's disks, that of rclone in a local directory.
     fn sync(&mut self) -> Result<()> {
-        let (stage, trees, system) = (self.stage, self.sizes.synced(), self.host.system);
+        let stage = self.stage;
+        let trees = self.sizes.synced();
+        let system = self.host.system;
         let [from, to] = ["from", "to"].map(|end| format!("sync-{}-{}-{end}", system.name(), self.round));
-        let (local, hosts) = (stage.setup.scratch.path(), [Host { cache_mib: 0, ..self.host }]);
+        let local = stage.setup.scratch.path();
+        let hosts = [Host { cache_mib: 0, ..self.host }];
         let with_tree = |name: &str, work: fn(Files, &Path, u32) -> Result<()>| {
             let all = |root: &Path| trees.iter().try_for_each(|&files| work(files, &root.join(name), MANY));
             if system == System::Eggs { stage.mounted(&hosts, |at| all(&at[0])) } else { all(local) }
@@ -320,7 +331,8 @@ impl Turn<'_> {
     /// EggsFS waits for its disks and copies to the bucket later. The peers wait for the bucket.
     fn write(&mut self) -> Result<()> {
         let files = Files { directory: "files", count: self.sizes.small_files / 10, bytes: 64 << 10 };
-        let (hosts, name) = ([Host { cache_mib: 0, ..self.host }], format!("copied/{}", self.round));
+        let hosts = [Host { cache_mib: 0, ..self.host }];
+        let name = format!("copied/{}", self.round);
         let write = |at: &[PathBuf]| files.write(&at[0].join(&name), 1).map(|()| files.count as f64);
         self.time(("write_64kib", 1, "files/s"), &hosts, write)?;
         self.stage.mounted(&hosts, |at| files.read(&at[0].join(&name), MANY))

@@ -67,7 +67,8 @@ impl Stage<'_> {
         let server = BucketServer::start(Software::Minio, &setup.scratch.fresh("minio")?);
         let proxy = Proxy::start(server.address());
         proxy.set_rule(|_| Fault::Late(DELAY));
-        let (data, variables) = (setup.scratch.fresh("cluster")?, server.variables(proxy.address()));
+        let data = setup.scratch.fresh("cluster")?;
+        let variables = server.variables(proxy.address());
         let cluster = Cluster::start_with_bucket(&setup.eggsctl, &data, &server.url("eggsfs"), variables)?;
         let mut stage = Stage { setup, systems: vec![System::Eggs, System::Rclone], cluster, proxy, server };
         if run(stage.command(System::JuiceFs).arg("version")).is_err() {
@@ -126,7 +127,8 @@ impl Stage<'_> {
     }
 
     fn mount(&self, host: Host<'_>, place: &Path) -> Result<Mounted> {
-        let (mut command, size) = (self.command(host.system), host.cache_mib);
+        let mut command = self.command(host.system);
+        let size = host.cache_mib;
         command.arg("mount").args(host.flags).arg("--cache-dir").arg(self.cache(host));
         let words = match host.system {
             System::Eggs if size == 0 => "--foreground --no-cache".to_owned(),
@@ -148,7 +150,8 @@ impl Stage<'_> {
 
     /// Runs `eggsctl cache serve` for a host. With a rate, in bytes per second, each connection gets at most that from it.
     pub fn serve(&self, host: Host<'_>, rate: Option<u64>) -> Result<Server> {
-        let (listen, size) = (reserve_port(), host.cache_mib);
+        let listen = reserve_port();
+        let size = host.cache_mib;
         let advertise = rate.map_or(Ok(listen), |rate| throttle(listen, rate))?;
         let words = format!(
             "cache serve --listen={listen} --advertise={advertise} --cache-size={size}M --peer-size={size}M"
@@ -193,9 +196,11 @@ fn throttle(behind: SocketAddr, rate: u64) -> Result<SocketAddr> {
     let pass = move |mut near: TcpStream| -> io::Result<()> {
         let mut far = TcpStream::connect(behind)?;
         near.set_nodelay(true).and(far.set_nodelay(true))?;
-        let (mut from, mut to) = (near.try_clone()?, far.try_clone()?);
+        let mut from = near.try_clone()?;
+        let mut to = far.try_clone()?;
         spawn(move || io::copy(&mut from, &mut to));
-        let (mut buffer, mut due) = (vec![0; 256 << 10], Instant::now());
+        let mut buffer = vec![0; 256 << 10];
+        let mut due = Instant::now();
         while let length @ 1.. = far.read(&mut buffer)? {
             due = due.max(Instant::now() - BURST) + Duration::from_secs_f64(length as f64 / rate as f64);
             sleep(due.saturating_duration_since(Instant::now()));

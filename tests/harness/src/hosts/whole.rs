@@ -59,7 +59,8 @@ impl Hosts {
 
     /// What the cluster's map says that is not so any more, or not yet.
     async fn what_is_old(&self) -> Option<String> {
-        let (shuckle, secret) = (self.shuckles(), self.client_secret());
+        let shuckle = self.shuckles();
+        let secret = self.client_secret();
         let options = Options { shuckle, secret, timeout: IMPATIENT, ..Options::default() };
         let map = match Client::connect(options).await {
             Ok(client) => client.cluster_map().await,

@@ -121,7 +121,8 @@ impl Load {
             workers
         });
         let spawn = |worker: Worker| {
-            let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));
+            let stop = Arc::clone(&stop);
+            let acknowledged = Arc::clone(&acknowledged);
             runtime.spawn(worker.run(stop, acknowledged, Arc::clone(&gate)))
         };
         let workers = workers.into_iter().map(spawn).collect();
@@ -200,7 +201,8 @@ impl LoadReport {
             these.sort_by_key(|phase| phase.longest);
             let (Some(worst), median) = (these.last(), these[these.len() / 2].longest) else { continue };
             let failures: usize = these.iter().map(|phase| phase.failures).sum();
-            let (longest, median) = (milliseconds(worst.longest), milliseconds(median));
+            let longest = milliseconds(worst.longest);
+            let median = milliseconds(median);
             let _ = writeln!(
                 text,
                 "{kind:<28} {:>5} {longest:>12} {median:>12} {failures:>8}  {}",

@@ -213,7 +213,8 @@ pub(super) fn check_past(
 impl Doubt {
     fn check(&mut self, place: usize, seen: Option<&Seen>) -> Result<(), String> {
         let (key, before, after) = &self.change.keys[place];
-        let (is_before, is_after) = (fits(before.as_ref(), seen), fits(after.as_ref(), seen));
+        let is_before = fits(before.as_ref(), seen);
+        let is_after = fits(after.as_ref(), seen);
         if is_after && !is_before {
             self.seen_after[place] = true;
         }

@@ -203,16 +203,19 @@ impl Worker {
                 self.changed(format!("mkdir {key:?}"), done.map(Some), change)
             }
             Step::Unlink(key) => {
-                let (done, before) = (self.own.unlink(self.path(&key)).await, self.model.at(&key).cloned());
+                let done = self.own.unlink(self.path(&key)).await;
+                let before = self.model.at(&key).cloned();
                 self.changed(format!("rm {key:?}"), done, |_| vec![(key.clone(), before.clone(), None)])
             }
             Step::Rmdir(key) => {
-                let (done, before) = (self.own.rmdir(self.path(&key)).await, self.model.at(&key).cloned());
+                let done = self.own.rmdir(self.path(&key)).await;
+                let before = self.model.at(&key).cloned();
                 let done = done.map(drop);
                 self.changed(format!("rmdir {key:?}"), done, |_| vec![(key.clone(), before.clone(), None)])
             }
             Step::Rename(from, to) => {
-                let (moved, replaced) = (self.model.at(&from).cloned(), self.model.at(&to).cloned());
+                let moved = self.model.at(&from).cloned();
+                let replaced = self.model.at(&to).cloned();
                 let replace = if replaced.is_some() { Replace::File } else { Replace::Refuse };
                 let done = self.own.rename(self.path(&from), self.path(&to), replace).await.map(drop);
                 self.changed(format!("mv {from:?} {to:?}"), done, |_| {
@@ -220,7 +223,8 @@ impl Worker {
                 })
             }
             Step::Exchange(one, other) => {
-                let (first, second) = (self.model.at(&one).cloned(), self.model.at(&other).cloned());
+                let first = self.model.at(&one).cloned();
+                let second = self.model.at(&other).cloned();
                 let done = self.own.exchange(self.path(&one), self.path(&other)).await;
                 self.changed(format!("mv --exchange {one:?} {other:?}"), done, |()| {
                     let there = (one.clone(), first.clone(), second.clone());

@@ -10,7 +10,9 @@ const STATES_MAX: usize = 20_000_000;
 const STRIDE: usize = 7;
 
 fn all_is_well(what: &str, scenarios: Vec<Scenario>, without: &[Weakness]) {
-    let (begun, scopes, mut states) = (Instant::now(), scenarios.len(), 0);
+    let begun = Instant::now();
+    let scopes = scenarios.len();
+    let mut states = 0;
     for scenario in scenarios {
         let name = scenario.to_string();
         let found = search(&Protocol::new(scenario, without), STATES_MAX);

@@ -15,7 +15,9 @@ pub fn describe(release: &str, ctl: &Ctl) -> Value {
         let rows = entries.as_array().expect("rows").iter();
         rows.filter(|row| row["type"] == kind).map(path_of).collect()
     };
-    let (mut directories, files, links) = (of_type("DIRECTORY"), of_type("FILE"), of_type("SYMLINK"));
+    let mut directories = of_type("DIRECTORY");
+    let files = of_type("FILE");
+    let links = of_type("SYMLINK");
     directories.insert(0, "/".into());
     let ask = |words: &str, paths: &[OsString]| {
         let paths: Vec<_> = paths.iter().map(OsString::as_os_str).collect();

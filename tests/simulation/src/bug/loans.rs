@@ -11,7 +11,8 @@ use super::{row, rows};
 pub(super) fn borrow_back<T: Table + ?Sized>(tx: &mut Tx<'_, T>, file: InodeId) -> Result<(), TableError> {
     let found = row::<pb::FileRow, _>(tx, &file_key(file))?;
     let Some(mut plain) = found.filter(|row| row.composition.is_none()) else { return Ok(()) };
-    let (size, crc) = (plain.size, plain.crc);
+    let size = plain.size;
+    let crc = plain.crc;
     for (key, _) in rows(tx, &id_key(LOAN, file.0))? {
         let Some(Key::Loan(_, copy)) = Key::parse(&key) else { continue };
         if row(tx, &file_key(copy))?.is_none_or(|row: pb::FileRow| (row.size, row.crc) != (size, crc)) {

@@ -47,7 +47,8 @@ pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
         let groups = [GroupId::SHUCKLE, GroupId::CROSSDIR, InodeId::ROOT.shard().into()];
         groups.choose(&mut world.kernel.rng).copied().unwrap_or(GroupId::SHUCKLE)
     };
-    let (first, second) = (group(world), group(world));
+    let first = group(world);
+    let second = group(world);
     world.report.fault("half a network");
     client_is_cut(world, first)?;
     machines_are_cut(world, second)
@@ -168,15 +169,17 @@ fn work(world: &mut World, name: &'static str) -> Result<Calls, Violation> {
             }
         }
         for number in 0..DIRECTORIES {
-            let (name, attributes) =
-                (Bytes::from(format!("cut-{name}-{number}")), pb::NewAttributes::default());
-            let (parent, given) = (InodeId::ROOT.0, Some(attributes));
+            let name = Bytes::from(format!("cut-{name}-{number}"));
+            let attributes = pb::NewAttributes::default();
+            let parent = InodeId::ROOT.0;
+            let given = Some(attributes);
             let mkdir = pb::Mkdir { parent, name: name.clone(), attributes: given, more: None };
             let directory = match calls.crossdir(crossdir_request::Op::Mkdir(mkdir), until()).await {
                 Ok(Ok(pb::crossdir_reply::Result::Mkdir(made))) => InodeId(made.inode),
                 other => return Err(format!("mkdir: {other:?}")),
             };
-            let (replace, contents) = (pb::Replace::default(), b"contents");
+            let replace = pb::Replace::default();
+            let contents = b"contents";
             let file = NewFile { directory, name, replace, attributes, contents, abandon_after: None };
             calls.write_file(&file, until()).await.map_err(|error| format!("a new file: {error:?}"))?;
         }

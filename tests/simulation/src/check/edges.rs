@@ -310,7 +310,8 @@ impl<'a> Checker<'a> {
             };
             if !right {
                 let outcome = operation.outcome;
-                let (seen, heard) = (operation.seen, operation.heard);
+                let seen = operation.seen;
+                let heard = operation.heard;
                 self.wrong.push(format!(
                     "{} ({outcome:?}): {had} of {claimed} effects; after {seen:?}, up to {heard:?}",
                     describe(operation)
@@ -328,7 +329,8 @@ impl<'a> Checker<'a> {
             made.entry(uid).or_default().push(inode);
         }
         // Nobody may know who made what was purged.
-        let (mut missing, purged) = (0, &self.facts.purged);
+        let mut missing = 0;
+        let purged = &self.facts.purged;
         for (&inode, maker) in purged {
             match maker {
                 Some(uid) => made.entry(*uid).or_default().push(inode),
@@ -533,7 +535,8 @@ impl Sight<'_> {
     /// Whether at some instant of the operation one of the directories `into` was below one of `moved`.
     fn was_loop(&self, moved: &[InodeId], into: &[InodeId]) -> bool {
         let meanwhile = self.operation.seen..=self.operation.heard;
-        let (mut places, mut instants) = (Vec::new(), vec![self.operation.seen]);
+        let mut places = Vec::new();
+        let mut instants = vec![self.operation.seen];
         for (edge, versions) in &self.facts.versions {
             for version in versions.iter().filter(|version| version.target.is_directory()) {
                 places.push((edge.directory, version));

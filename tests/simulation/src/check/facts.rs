@@ -95,7 +95,8 @@ pub(crate) struct Facts {
 
 impl Facts {
     pub fn read(world: &World) -> Result<Facts, String> {
-        let (mut facts, mut recorded) = (Facts::default(), Vec::new());
+        let mut facts = Facts::default();
+        let mut recorded = Vec::new();
         for shard in world.cluster.shards() {
             let Some(host) = world.shard_host(shard) else { return Err(format!("shard {shard} is not led")) };
             for (key, value) in host.store.rows(shard.into()) {
@@ -185,7 +186,8 @@ impl Facts {
             }
         }
         // Undeleted before it was purged: only the name went.
-        let (files, directories) = (&self.files, &self.directories);
+        let files = &self.files;
+        let directories = &self.directories;
         let is_gone = |inode: &InodeId| !files.contains_key(inode) && !directories.contains_key(inode);
         self.purged.retain(|inode, _| is_gone(inode));
         self.collected.retain(|inode, _| is_gone(inode));
@@ -227,13 +229,15 @@ impl Facts {
                 if row.transaction != 0 {
                     self.locked.push((edge.clone(), row.transaction));
                 }
-                let (target, created_at) = (InodeId(row.target), Time(row.created_at));
+                let target = InodeId(row.target);
+                let created_at = Time(row.created_at);
                 self.versions.entry(edge).or_default().push(Version::new(target, created_at, None));
             }
             Some(Key::Dead(directory, name, died_at)) => {
                 let row = pb::DeadEdgeRow::decode(value)?;
                 let edge = Edge { directory, name: Bytes::copy_from_slice(name) };
-                let (target, created_at) = (InodeId(row.target), Time(row.created_at));
+                let target = InodeId(row.target);
+                let created_at = Time(row.created_at);
                 let died = Some((died_at, row.owned));
                 self.versions.entry(edge).or_default().push(Version::new(target, created_at, died));
             }

@@ -84,7 +84,8 @@ impl Policies {
 
     /// The shortest time for which something is kept that dies in a directory and goes by an operation.
     fn shortest(&self, directory: InodeId, collected: &Operation) -> u64 {
-        let (mut places, mut waiting) = (BTreeSet::new(), vec![directory]);
+        let mut places = BTreeSet::new();
+        let mut waiting = vec![directory];
         while let Some(place) = waiting.pop() {
             if places.insert(place) {
                 waiting.extend(self.above.get(&place).into_iter().flatten());
@@ -92,7 +93,8 @@ impl Policies {
         }
         let in_force =
             self.set.iter().filter(|(since, of, _)| *since <= collected.heard && places.contains(of));
-        let (mut shortest, mut counts) = (u64::MAX, false);
+        let mut shortest = u64::MAX;
+        let mut counts = false;
         for (_, _, kept) in in_force {
             shortest = shortest.min(kept.keep_ns.unwrap_or(u64::MAX));
             counts |= kept.versions.is_some();
@@ -104,7 +106,8 @@ impl Policies {
 
 /// The path that a directory had at an instant leads from the root to it (GC-9).
 fn reach(world: &World, facts: &Facts, top: InodeId, at: Time) -> Result<(), String> {
-    let (mut path, mut here) = (Vec::new(), top);
+    let mut path = Vec::new();
+    let mut here = top;
     while here != InodeId::ROOT {
         let mut names =
             facts.versions.iter().flat_map(|(edge, all)| all.iter().map(move |version| (edge, version)));
@@ -130,12 +133,14 @@ fn reach(world: &World, facts: &Facts, top: InodeId, at: Time) -> Result<(), Str
 
 /// All that was in a directory and below at an instant is there, and the directories say so.
 fn snapshot(world: &World, facts: &Facts, top: InodeId, at: Time, problems: &mut Vec<String>) {
-    let (mut waiting, mut seen) = (vec![top], BTreeSet::new());
+    let mut waiting = vec![top];
+    let mut seen = BTreeSet::new();
     while let Some(directory) = waiting.pop() {
         if !seen.insert(directory) {
             continue;
         }
-        let (mut there, mut by_people) = (BTreeMap::new(), facts.is_gone(directory));
+        let mut there = BTreeMap::new();
+        let mut by_people = facts.is_gone(directory);
         let from = Edge { directory, name: Bytes::new() };
         let edges = facts.versions.range(from..).take_while(|(edge, _)| edge.directory == directory);
         for (edge, version) in edges.flat_map(|(edge, all)| all.iter().map(move |version| (edge, version))) {

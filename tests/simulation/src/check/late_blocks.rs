@@ -56,7 +56,8 @@ fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, Violati
     world.run_task(async move |port| {
         let calls = Calls::join(port).await;
         for _ in 0..FILES {
-            let (attributes, until) = (pb::NewAttributes::default(), calls.port.now() + TROUBLE);
+            let attributes = pb::NewAttributes::default();
+            let until = calls.port.now() + TROUBLE;
             match calls.write_spans(InodeId::ROOT, attributes, &bytes, &policies(), Some(1), until).await {
                 Ok(_) => {}
                 Err(error @ FileError::Wrong(_)) => {

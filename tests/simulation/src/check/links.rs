@@ -56,7 +56,8 @@ pub(crate) fn check(world: &World, is_late: bool, wrong: &mut Vec<String>) {
     }
     for inode in rows.files.keys().chain(rows.owners.keys()).filter(|inode| !InodeId(**inode).is_directory())
     {
-        let (owners, exists) = (rows.owners.get(inode).copied().unwrap_or(0), rows.files.contains_key(inode));
+        let owners = rows.owners.get(inode).copied().unwrap_or(0);
+        let exists = rows.files.contains_key(inode);
         if owners != u32::from(exists) {
             wrong.push(format!("{} is owned by {owners} edges (it exists: {exists})", InodeId(*inode)));
         }

@@ -45,7 +45,8 @@ pub(crate) fn check(facts: &Facts, wrong: &mut Vec<String>) {
     // As if everything were purged: a file goes, with its pieces, when it lends to no other.
     let mut left = needed.clone();
     while !left.is_empty() {
-        let (count, lenders) = (left.len(), lenders(&left));
+        let count = left.len();
+        let lenders = lenders(&left);
         left.retain(|(_, borrower)| lenders.contains(borrower));
         if left.len() == count {
             return wrong.push(format!("LN-3: files borrow in a circle: {left:?}"));

@@ -247,7 +247,8 @@ fn audit(world: &mut World, facts: &Facts, wrong: &mut Vec<Violation>) {
         })
         .collect();
     let found = world.run_task(async move |port| {
-        let (calls, mut found) = (Calls::join(port).await, Vec::new());
+        let calls = Calls::join(port).await;
+        let mut found = Vec::new();
         for (inode, size, expected) in files {
             let until = calls.port.now() + 60 * SECOND;
             let problem = match calls.read_file(inode, size, until).await {

@@ -53,7 +53,8 @@ pub(crate) fn record<T: Table + ?Sized>(
             && (link.replaced == 0 || has_ended_one)
         {
             let attributes = put.attributes.map(|new| pb::Attributes { uid: new.uid, ..Default::default() });
-            let (name, target) = (put.name, link.inode);
+            let name = put.name;
+            let target = link.inode;
             let made = pb::Entry { name, target, created_at: time, attributes, ..Default::default() };
             let key = [&RECORDS[..], &put.directory.to_be_bytes(), &target.to_be_bytes()].concat();
             tx.put(key, made.encode_to_vec())?;
@@ -118,7 +119,8 @@ pub(crate) fn recorded(key: &[u8], value: &[u8]) -> Option<(Edge, pb::Entry)> {
 /// Adds the placeholders to the versions. Nothing may be left of those that have lost their names.
 pub(crate) fn put_back(facts: &mut Facts, recorded: Vec<(Edge, pb::Entry)>) -> Result<(), String> {
     for (edge, entry) in recorded {
-        let (target, created_at) = (InodeId(entry.target), Time(entry.created_at));
+        let target = InodeId(entry.target);
+        let created_at = Time(entry.created_at);
         let died = (entry.died_at != 0).then_some((Time(entry.died_at), entry.owned));
         if entry.owned {
             if !facts.is_gone(target) {

@@ -37,7 +37,8 @@ fn group(world: &World, group: GroupId, wrong: &mut Vec<String>) {
         let of_its = self::rows(world, other, group);
         if of_its != rows || its.state_hash != status.state_hash {
             let differs = rows.iter().zip(&of_its).find(|(a, b)| a != b);
-            let (here, there) = (rows.len(), of_its.len());
+            let here = rows.len();
+            let there = of_its.len();
             wrong.push(format!("{group}: {other} has {there} rows, {leader} has {here}; first {differs:?}"));
         }
     }

@@ -62,7 +62,8 @@ fn wake(world: &mut World) -> Result<u64, Violation> {
         while !open.get() {
             calls.port.sleep(10 * MILLISECOND).await;
         }
-        let (asked, until) = (calls.port.now(), calls.port.now() + 60 * SECOND);
+        let asked = calls.port.now();
+        let until = calls.port.now() + 60 * SECOND;
         let stat = pb::shard_request::Op::Stat(pb::Stat { inode: u64::from(shard.0) << 53, at: 0 });
         calls.read(shard, stat, until).await.is_ok().then(|| calls.port.now() - asked)
     })?;

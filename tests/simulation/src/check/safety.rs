@@ -71,7 +71,8 @@ fn is_true(map: &pb::ClusterMapReply, spans: &[(InodeId, pb::Blocks)]) -> Result
     let (Ok(spare), Some(said)) = (safety.spare, safety.spans) else { return Ok(false) };
     let disks: BTreeMap<u64, &pb::BlockServiceInfo> =
         map.block_services.iter().map(|disk| (disk.id, disk)).collect();
-    let (mut crowded, mut exposed) = (0, 0);
+    let mut crowded = 0;
+    let mut exposed = 0;
     let mut needed: BTreeMap<String, BTreeSet<InodeId>> = BTreeMap::new();
     for (file, span) in spans {
         let holders = || span.blocks.iter().filter_map(|block| disks.get(&block.block_service));

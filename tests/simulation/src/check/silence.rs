@@ -48,7 +48,8 @@ fn now(calls: &Calls) -> Duration {
 }
 
 async fn begin(calls: &Calls, bytes: &[u8]) -> Result<Option<Silent>, Violation> {
-    let (asked, until) = (now(calls), calls.port.now() + PATIENCE);
+    let asked = now(calls);
+    let until = calls.port.now() + PATIENCE;
     let attributes = pb::NewAttributes::default();
     match calls.write_spans(InodeId::ROOT, attributes, bytes, &policies(), None, until).await {
         Ok(Some(written)) => {
@@ -93,7 +94,8 @@ async fn keep(calls: &Calls, mut silent: Silent) -> Result<Silent, Violation> {
 /// It goes on with its last span, and gives the file up: nothing of it is to be found later.
 async fn end(calls: &Calls, silent: Silent) -> Result<(), Violation> {
     let Written { eden, certify, .. } = silent.written;
-    let (file, cookie) = (eden.file, eden.cookie);
+    let file = eden.file;
+    let cookie = eden.cookie;
     let certify = Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span: None, ..Default::default() });
     for op in [certify, Op::AbandonEden(pb::AbandonEden { file, cookie })] {
         let until = calls.port.now() + PATIENCE;

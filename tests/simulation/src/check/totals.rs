@@ -76,7 +76,8 @@ impl Rows {
 
     /// Recounts a tree, and compares. Returns its sums, and whether something in it is unpropagated.
     fn recount(&self, world: &World, directory: InodeId, wrong: &mut Vec<String>) -> (Sums, bool) {
-        let (mut sums, mut is_unpropagated) = ([0; 6], self.unpropagated.contains(&directory));
+        let mut sums = [0; 6];
+        let mut is_unpropagated = self.unpropagated.contains(&directory);
         for &(target, is_dead) in self.owned.get(&directory).into_iter().flatten() {
             let (mut below, is_below_unpropagated) = if target.is_directory() {
                 self.recount(world, target, wrong)

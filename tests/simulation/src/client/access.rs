@@ -74,7 +74,8 @@ impl Keeper {
     /// RG-25.
     async fn user(&self, name: String) {
         let secret = self.secret();
-        let (role, secret_hash) = (pb::UserRole::Reader.into(), hash(&secret));
+        let role = pb::UserRole::Reader.into();
+        let secret_hash = hash(&secret);
         let add = pb::AddUser { name: name.clone(), role, secret_hash, ..Default::default() };
         if !matches!(self.ask(Op::AddUser(add)).await, Ok(Answer::Authority(_))) {
             return;
@@ -122,7 +123,8 @@ impl Keeper {
     /// WI-9: a reader may look at everything, and changes nothing. If it changes a name, the check of the history finds that nobody has.
     async fn reader(&self, pass: &str) {
         let calls = self.calls.with_pass(pass.to_owned());
-        let (root, name) = (InodeId::ROOT, Bytes::from_static(SHARED_NAMES[0].as_bytes()));
+        let root = InodeId::ROOT;
+        let name = Bytes::from_static(SHARED_NAMES[0].as_bytes());
         let until = || calls.port.now() + PATIENCE;
         let stat = shard_request::Op::Stat(pb::Stat { inode: root.0, at: 0 });
         let seen = calls.read(root.shard(), stat, until()).await;

@@ -55,7 +55,8 @@ impl Calls {
 
     /// `None`: the shard's log has refused it, so the coordinator may be asked.
     async fn alone(&self, shard: ShardId, op: Write, until: u64) -> Result<Option<pb::WriteResult>, GaveUp> {
-        let (mut backoff, began) = (Backoff::default(), self.port.now());
+        let mut backoff = Backoff::default();
+        let began = self.port.now();
         let ops = [pb::WriteOp { op: Some(op) }];
         let asks_both = self.port.cluster.bug == Some(Bug::AskBoth);
         loop {

@@ -116,7 +116,8 @@ impl Backer {
 
     /// Restripes random files, as a job does. It runs beside the janitor's rounds, and is dropped with them.
     pub async fn restripe(self: Rc<Self>) {
-        let (calls, port) = (&self.line.calls, &self.line.calls.port);
+        let calls = &self.line.calls;
+        let port = &self.line.calls.port;
         loop {
             port.sleep(port.below(600) as u64 * MILLISECOND).await;
             let shard = ShardId(port.below(port.cluster.shards) as u8);
@@ -134,7 +135,8 @@ impl Backer {
     pub async fn use_restriped(&self, file: InodeId) {
         let is_used = self.line.common.seed % 2 == 1 || self.line.has_bug(Bug::ChangedFileIsNew);
         if self.has_contents() && is_used {
-            let (calls, until) = (&self.line.calls, self.line.until());
+            let calls = &self.line.calls;
+            let until = self.line.until();
             let op =
                 pb::SetAttributes { inode: file.0, atime: Some(calls.port.heard().0), ..Default::default() };
             let _ = calls.write(file.shard(), vec![Op::SetAttributes(op)], until).await;
@@ -268,7 +270,8 @@ impl Backer {
     }
 
     async fn cut(&self, id: BlockServiceId) -> Result<(), BackupError> {
-        let (leaders, place) = (Leaders::new(self.line.clone()), RemotePlace::new(self.line.clone(), id));
+        let leaders = Leaders::new(self.line.clone());
+        let place = RemotePlace::new(self.line.clone(), id);
         let known = self.writers.borrow_mut().remove(&id);
         let mut writer = match known {
             Some(writer) => writer,

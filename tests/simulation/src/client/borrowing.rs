@@ -188,7 +188,8 @@ struct Draft {
 impl Workload {
     /// Publishes a line of versions of some file, over it or as copies anywhere. The catalog lasts for the line, as in a mount.
     pub(super) async fn compose(&self) {
-        let (mut edge, mut catalog) = (self.used_edge(), Catalog::default());
+        let mut edge = self.used_edge();
+        let mut catalog = Catalog::default();
         let Some(mut base) = self.source(&edge).await else { return self.put_file().await };
         let other = self.source(&self.used_edge()).await.unwrap_or(base);
         for _ in 0..=self.port().below(4) {
@@ -244,7 +245,8 @@ impl Workload {
         let [old, foreign] = [base, other].map(|(_, id)| history.contents(seed, id).unwrap_or_default());
         let recipe = Recipe::new(LIMITS);
         let mut draft = Draft { recipe, own: Vec::new(), contents: Vec::new(), sources: Vec::new() };
-        let (mut at, end) = (0, old.len().min(FILE_BYTES_MAX));
+        let mut at = 0;
+        let end = old.len().min(FILE_BYTES_MAX);
         for _ in 0..port.below(4) {
             let change_at = if port.chance(25) { end } else { at + port.below(end - at + 1) };
             draft.borrow(base.0, &old, at..change_at);
@@ -269,7 +271,8 @@ impl Workload {
         catalog: &mut Catalog,
         shard: ShardId,
     ) -> Result<Lending, FileError> {
-        let (own, until) = (Crc::of(&draft.own), self.calls.patience());
+        let own = Crc::of(&draft.own);
+        let until = self.calls.patience();
         let plan =
             self.calls.ask_catalog(catalog, &draft.sources, until, |known| draft.recipe.plan(own, known));
         let plan = match plan.await {
@@ -294,7 +297,8 @@ impl Workload {
         catalog: &mut Catalog,
     ) -> Result<pb::LinkReply, FileError> {
         let lending = self.plan(draft, catalog, edge.directory.shard()).await?;
-        let (attributes, own) = (Self::attributes(id), Bytes::copy_from_slice(&draft.own));
+        let attributes = Self::attributes(id);
+        let own = Bytes::copy_from_slice(&draft.own);
         let mut writer = Writer { calls: &self.calls, edge, attributes, own, lending, written: None };
         loop {
             // Time for others to purge and restripe the lenders.
@@ -345,7 +349,8 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Returns the link once the file is published.
     async fn step(&mut self, until: u64) -> Result<Option<pb::LinkReply>, FileError> {
-        let (calls, directory) = (self.calls, self.edge.directory);
+        let calls = self.calls;
+        let directory = self.edge.directory;
         match (self.lending.step(), &self.written) {
             (LendingStep::Link(pieces), written)
                 if written.is_some() || self.own.len() <= SMALL_BYTES_MAX =>
@@ -411,10 +416,14 @@ impl Writer<'_> {
         {
             piece.source_offset = piece.source_offset.saturating_sub(1);
         }
-        let (directory, name) = (self.edge.directory.0, self.edge.name.clone());
-        let (replace, pieces, sum) = (pb::Replace::File.into(), Some(pieces), self.lending.sum());
+        let directory = self.edge.directory.0;
+        let name = self.edge.name.clone();
+        let replace = pb::Replace::File.into();
+        let pieces = Some(pieces);
+        let sum = self.lending.sum();
         let Some(Written { eden, certify, .. }) = &self.written else {
-            let (bytes, attributes) = (self.own.clone(), Some(self.attributes));
+            let bytes = self.own.clone();
+            let attributes = Some(self.attributes);
             return Op::PutSmall(pb::PutSmall {
                 directory,
                 name,

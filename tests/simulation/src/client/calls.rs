@@ -338,7 +338,8 @@ impl Calls {
         if !eggs_shuckle_core::is_write(&op) {
             return self.registry_in(NO_IDS, &op, until).await;
         }
-        let (is_remembered, lane) = (self.registry_remembers(), self.port.take_lane());
+        let is_remembered = self.registry_remembers();
+        let lane = self.port.take_lane();
         let ids = (lane.session, lane.sequence);
         let answer = self.registry_in(ids, &op, until).await?;
         // A refusal may not be in the log.
@@ -421,7 +422,8 @@ impl Calls {
         if !self.port.chance(ASTRAY) {
             return;
         }
-        let (group, now) = (GroupId::from(shard), Duration::from_nanos(self.port.now()));
+        let group = GroupId::from(shard);
+        let now = Duration::from_nanos(self.port.now());
         let replicas = self.port.leaders(|leaders| leaders.members(group).to_vec());
         if !replicas.is_empty() {
             let any = &replicas[self.port.below(replicas.len())];
@@ -534,7 +536,8 @@ impl Calls {
         write: pb::Write,
         until: u64,
     ) -> Result<Vec<pb::WriteResult>, GaveUp> {
-        let (count, lane) = (write.ops.len(), self.port.take_lane());
+        let count = write.ops.len();
+        let lane = self.port.take_lane();
         let answer = self.shard(shard, ShardOp::Write(write), (lane.session, lane.sequence), until).await?;
         self.port.answered(lane);
         let error = match answer {
@@ -601,7 +604,8 @@ impl Calls {
         match self.crossdir_in(NO_IDS, &op, until).await? {
             Ok(CrossdirAnswer::ResolveMove(reply)) => {
                 let by_then = at.is_none_or(|at| reply.moved_at <= at.0);
-                let (target, exchanged_at) = (reply.target, reply.moved_at);
+                let target = reply.target;
+                let exchanged_at = reply.moved_at;
                 Ok(match reply.outcome() {
                     pb::MoveOutcome::MoveOver => None,
                     pb::MoveOutcome::MoveMade if by_then => Some(Fate::Gone),

@@ -95,7 +95,8 @@ impl Workload {
     }
 
     pub(super) async fn put_file(&self) {
-        let (edge, replace) = (self.edge(), self.replace());
+        let edge = self.edge();
+        let replace = self.replace();
         let size = 1 + match self.port().below(3) {
             0 => self.port().below(6000),
             _ => self.port().below(FILE_BYTES_MAX),
@@ -164,7 +165,8 @@ impl Workload {
 
     pub(super) async fn unlink_edge(&self, edge: &Edge, expected: Option<InodeId>) {
         let id = self.begin_unlink(edge, expected);
-        let (op, until) = (unlink_of(edge, expected), self.calls.patience());
+        let op = unlink_of(edge, expected);
+        let until = self.calls.patience();
         let Some(result) = self.write_one(id, edge.directory, op, until).await else { return };
         self.end_unlink(id, edge, expected, result);
     }

@@ -87,7 +87,8 @@ pub(crate) async fn finish(port: Port, common: Rc<Common>, all: bool) -> Option<
     let collector = Collector::new(calls, Rc::clone(&common));
     let first = common.collected.get();
     for _ in 0..ROUNDS_MAX {
-        let (before, port) = (common.collected.get(), collector.client.port());
+        let before = common.collected.get();
+        let port = collector.client.port();
         let answered = collector.round(all, port.now() + 12 * PAUSE).await.is_ok();
         if answered && common.collected.get() == before {
             return Some(before - first);
@@ -113,7 +114,8 @@ impl Collector {
             return Ok(0);
         }
         let round = self.begin(grace_ns, until).await?;
-        let (mut descent, mut gone) = (Descent::new(directories), 0);
+        let mut descent = Descent::new(directories);
+        let mut gone = 0;
         while let Some(directory) = descent.take() {
             let look = self.look_at(&round, directory).await?;
             gone += look.gone;
@@ -220,7 +222,8 @@ impl Collector {
             knows_versions: true,
             knows_moved_versions: true,
         };
-        let (visit, left) = (Visit::new(rule, round.now), Left::default());
+        let visit = Visit::new(rule, round.now);
+        let left = Left::default();
         let mut look = Look { round, directory, order, visit, gone: 0, left, planned: None };
         if !look.visit.rule().keeps_all(round.now) {
             self.all(&mut look).await?;
@@ -243,7 +246,9 @@ impl Collector {
 
     /// Reads the dead entries page by page, and removes those that are due.
     async fn all(&self, look: &mut Look<'_>) -> Result<(), GaveUp> {
-        let (round, directory, mut seen) = (look.round, look.directory, 0);
+        let round = look.round;
+        let directory = look.directory;
+        let mut seen = 0;
         let mut op = pb::List {
             directory: directory.0,
             limit: round.effort.page_entries(1) / SHORTER as u32,
@@ -376,7 +381,8 @@ impl Collector {
             removal: Some(look.order.clone()),
             deaths: batch.iter().map(death).collect(),
         };
-        let (calls, shard) = (&self.client.calls, look.directory.shard());
+        let calls = &self.client.calls;
+        let shard = look.directory.shard();
         let visited = look.planned.map(|next| pb::Visited {
             directory: look.directory.0,
             next: next.0,

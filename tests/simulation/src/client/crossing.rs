@@ -55,7 +55,8 @@ impl Workload {
         let answer = self.cross(id, op, way).await?;
         match answer {
             Ok(CrossdirAnswer::Mkdir(made)) => {
-                let (target, at) = (InodeId(made.inode), Some(Time(made.created_at)));
+                let target = InodeId(made.inode);
+                let at = Some(Time(made.created_at));
                 let born = Claim::Born { edge: edge.clone(), target: Some(target), at };
                 self.end(id, Outcome::Acknowledged, vec![born]);
                 return Some(target);
@@ -90,7 +91,8 @@ impl Workload {
                 let mut claims = Vec::new();
                 let mut parent = edge.directory;
                 for (name, &inode) in names.iter().zip(&made.inodes) {
-                    let (edge, target) = (Edge { directory: parent, name: name.clone() }, InodeId(inode));
+                    let edge = Edge { directory: parent, name: name.clone() };
+                    let target = InodeId(inode);
                     self.heard_of(target);
                     // The lower ones came into those above before, which nobody could see.
                     claims.push(if claims.is_empty() {
@@ -171,7 +173,8 @@ impl Workload {
 
     pub(super) async fn exchange(&self) {
         let pick = || if self.port().chance(40) { self.used_directory() } else { self.used_edge() };
-        let (one, other) = (pick(), pick());
+        let one = pick();
+        let other = pick();
         if one == other {
             return;
         }
@@ -180,7 +183,8 @@ impl Workload {
         if target == other_target {
             return;
         }
-        let (one, other) = ((one, target), (other, other_target));
+        let one = (one, target);
+        let other = (other, other_target);
         if one.0.directory == other.0.directory {
             return self.exchange_within(one, other).await;
         }
@@ -291,6 +295,8 @@ impl Workload {
 }
 
 pub(super) fn rmdir_of(edge: &Edge, target: InodeId) -> Op {
-    let (parent, name, target) = (edge.directory.0, edge.name.clone(), target.0);
+    let parent = edge.directory.0;
+    let name = edge.name.clone();
+    let target = target.0;
     Op::Rmdir(pb::Rmdir { parent, name, target })
 }

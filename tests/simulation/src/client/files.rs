@@ -104,7 +104,8 @@ impl Prepared {
         bytes: &[u8],
     ) -> Result<Prepared, FileError> {
         let wrong = |error: &dyn std::fmt::Display| FileError::Wrong(format!("a span to write: {error}"));
-        let (size, crc) = (bytes.len() as u32, crc32fast::hash(bytes));
+        let size = bytes.len() as u32;
+        let crc = crc32fast::hash(bytes);
         let span = |body| pb::NewSpan { offset, size, crc, body: Some(body) };
         if is_zero(bytes) {
             return Ok(Prepared::Plain(span(pb::new_span::Body::Zeros(pb::Done {}))));
@@ -173,7 +174,8 @@ impl Calls {
         if let Some(linked) = Box::pin(self.write_reserved(file, until)).await? {
             return Ok(Some(linked));
         }
-        let (start, last) = (file.directory, file.abandon_after);
+        let start = file.directory;
+        let last = file.abandon_after;
         let written = if self.writes_aside() {
             Box::pin(self.write_aside(file, until)).await?
         } else {
@@ -230,7 +232,8 @@ impl Calls {
                     ..pb::StartEden::default()
                 }),
                 Some(eden) => {
-                    let (file, cookie) = (eden.file, eden.cookie);
+                    let file = eden.file;
+                    let cookie = eden.cookie;
                     Op::ExtendEden(pb::ExtendEden {
                         file,
                         cookie,
@@ -345,7 +348,9 @@ impl Calls {
     ) -> Result<Vec<Bytes>, FileError> {
         let may_narrow = span.is_fitted();
         let mut flying: Vec<(u64, WriteBlock)> = Vec::new();
-        let (began, mut has_moved, mut look) = (self.port.now(), false, self.port.alarm(LOOK_EVERY));
+        let began = self.port.now();
+        let mut has_moved = false;
+        let mut look = self.port.alarm(LOOK_EVERY);
         let replace = |indexes, avoid| {
             let op = pb::ReplaceBlocks { file: eden.file, cookie: eden.cookie, indexes, avoid, may_narrow };
             self.eden(directory, Op::ReplaceBlocks(op), until)
@@ -516,7 +521,8 @@ impl Calls {
             // In two parts: of a whole block its host checks the CRC.
             let half = layout.block_size() / 2;
             for (offset, length) in [(0, half), (half, layout.block_size() - half)] {
-                let (service, block) = (block.service, block.block);
+                let service = block.service;
+                let block = block.block;
                 let tag = self.fetch(&Fetch { id: 0, index, service, block, offset, length })?;
                 let (_, parts) = self.port.any(&[tag]).await;
                 bytes.extend(fetched(&parts?).ok()?.concat());

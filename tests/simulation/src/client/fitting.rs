@@ -108,7 +108,8 @@ impl Workload {
 
     /// Races the janitors.
     async fn refit_file(&self) {
-        let (calls, until) = (self.calls.with_secret(), self.port().now() + 20 * SECOND);
+        let calls = self.calls.with_secret();
+        let until = self.port().now() + 20 * SECOND;
         calls.refresh().await;
         let Ok(Some(file)) = self.any_file(&calls, until).await else { return };
         let op = pb::GetSpans { file: file.file, knows_pieces: true, ..Default::default() };

@@ -337,7 +337,8 @@ impl Session<'_> {
 
     fn put(&mut self, name: &Bytes) -> pb::PutSmall {
         self.size += 1;
-        let (bytes, replace) = (vec![7; self.size as usize].into(), pb::Replace::File.into());
+        let bytes = vec![7; self.size as usize].into();
+        let replace = pb::Replace::File.into();
         pb::PutSmall { directory: self.directory.0, name: name.clone(), bytes, replace, ..Default::default() }
     }
 

@@ -99,7 +99,8 @@ pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
     let mut backups = janitor.backer.clone().map(|backer| Box::pin(backer.run()));
     let offsite = janitor.backer.clone().filter(|backer| backer.has_contents());
     let mut restripes = offsite.map(|backer| Box::pin(backer.restripe()));
-    let (calls, share) = (janitor.calls.clone(), Rc::clone(&janitor.share));
+    let calls = janitor.calls.clone();
+    let share = Rc::clone(&janitor.share);
     let mut member = pin!(Member { calls, common, host: format!("janitor{number}"), share }.run());
     let mut rounds = pin!(async {
         while !janitor.common.janitor_rests.get() {
@@ -177,7 +178,8 @@ impl Janitor {
             WorkloadKind::Offsite => role.filter(|&role| role != Role::Relieved),
             _ => None,
         };
-        let (calls, common) = (self.calls.clone(), Rc::clone(&self.common));
+        let calls = self.calls.clone();
+        let common = Rc::clone(&self.common);
         self.backer = role.map(|role| Backer::new(calls, common, role, Rc::clone(&self.restripes)));
     }
 
@@ -271,7 +273,8 @@ impl Janitor {
         queue: &mut Queue,
         living: &mut BTreeSet<BlockOnDisk>,
     ) -> Result<usize, FileError> {
-        let (mut after, mut silent) = (0, 0);
+        let mut after = 0;
+        let mut silent = 0;
         loop {
             let page = self.calls.files_after(shard, after, 50, self.until()).await?;
             let Some(last) = page.files.last() else { return Ok(silent) };
@@ -444,7 +447,8 @@ impl Janitor {
 
     /// Erases what nobody needs; how much there was.
     async fn sweep(&self, shard: ShardId) -> Result<usize, GaveUp> {
-        let (mut after_file, mut count) = (0, 0);
+        let mut after_file = 0;
+        let mut count = 0;
         loop {
             let promised = self.backer.as_ref().map(|backer| backer.horizon(shard));
             let horizon = promised.as_ref().map(|promised| promised.horizon);

@@ -82,7 +82,8 @@ impl Workload {
         let file = self.port().below(FILES);
         let edge = Edge { directory: InodeId::ROOT, name: format!("locked{file}").into() };
         let lock = self.some_lock(file, &edge).await;
-        let (shard, sent) = (shard_of(lock.identity), self.steady());
+        let shard = shard_of(lock.identity);
+        let sent = self.steady();
         let take = Op::TakeLease(pb::TakeLease { lifetime_ms: LIFETIME_MS, ..Default::default() });
         let Written::Lease(taken) = self.write_to(shard, take).await?.result? else { return None };
         let tenure = Tenure::new(LIFETIME, sent, Time(taken.ends_at));
@@ -116,7 +117,8 @@ impl Workload {
         if self.port().cluster.bug == Some(Bug::GuardsByVersion) {
             identity = self.find(edge).await.unwrap_or(identity);
         }
-        let (whole, first) = (pb::LockRange::whole(self.port().chance(70)), self.port().below(3) as u64);
+        let whole = pb::LockRange::whole(self.port().chance(70));
+        let first = self.port().below(3) as u64;
         let (kind, range) = match self.port().below(4) {
             0 => (pb::LockKind::Fcntl, pb::LockRange { first, last: first + 1, ..whole }),
             1 => (pb::LockKind::Flock, pb::LockRange { first: 0, last: 1, exclusive: true, any_byte: true }),
@@ -128,14 +130,16 @@ impl Workload {
     /// Returns the number of the grant.
     async fn wait_for_lock(&self, holding: &mut Holding, file: usize, lock: pb::FileLock) -> Option<u64> {
         let action = if self.port().chance(80) { pb::LockAction::Wait } else { pb::LockAction::Try };
-        let (mut seen, mut range) = (0, lock.range?);
+        let mut seen = 0;
+        let mut range = lock.range?;
         for _ in 0..ASKS_MAX {
             let pb::LockReply { number, first, queued, .. } = self.set_lock(holding, action, lock).await?;
             if number != 0 {
                 if range.any_byte {
                     (range.first, range.last) = (first, first);
                 }
-                let (from, until) = (self.steady(), holding.tenure.trusted_until());
+                let from = self.steady();
+                let until = holding.tenure.trusted_until();
                 let grants = &mut self.common.leases.borrow_mut().grants;
                 holding.grant = Some(grants.len());
                 grants.push(Grant {
@@ -247,7 +251,9 @@ impl Workload {
     async fn change_key(&self, id: u32) -> Option<()> {
         let directory = if self.port().chance(70) { InodeId::ROOT } else { self.directory() };
         let key = Edge { directory, name: "key".into() };
-        let (shard, directory, name) = (directory.shard(), directory.0, key.name.clone());
+        let shard = directory.shard();
+        let directory = directory.0;
+        let name = key.name.clone();
         let known = self.common.leases.borrow().numbers.get(&key).copied().unwrap_or(0);
         let list = Read::ListKeys(pb::ListKeys { directory, name: name.clone(), ..Default::default() });
         let Reply::ListKeys(listed) = self.read_from(shard, list).await? else { return None };
@@ -260,7 +266,8 @@ impl Workload {
             );
         }
         self.port().sleep(self.port().below(300) as u64 * MILLISECOND).await;
-        let (expected, lifetime_ms) = (Some(found), if self.port().chance(30) { LIFETIME_MS } else { 0 });
+        let expected = Some(found);
+        let lifetime_ms = if self.port().chance(30) { LIFETIME_MS } else { 0 };
         let op = if self.port().chance(25) {
             Op::RemoveKey(pb::RemoveKey { directory, name, expected })
         } else {
@@ -281,9 +288,11 @@ impl Workload {
 
     /// Puts a key of its own with a lifetime, and waits until it goes.
     async fn watch_expiry(&self, id: u32) -> Option<()> {
-        let (directory, name, sent) =
-            (self.directory(), bytes::Bytes::from(format!("brief{id}")), self.steady());
-        let (shard, directory) = (directory.shard(), directory.0);
+        let directory = self.directory();
+        let name = bytes::Bytes::from(format!("brief{id}"));
+        let sent = self.steady();
+        let shard = directory.shard();
+        let directory = directory.0;
         let put =
             pb::PutKey { directory, name: name.clone(), lifetime_ms: LIFETIME_MS, ..Default::default() };
         let Written::Lease(taken) = self.write_to(shard, Op::PutKey(put)).await?.result? else { return None };

@@ -64,7 +64,8 @@ impl Workload {
         let entry = entries.get(self.port().below(entries.len().max(1)))?;
         let stat = Read::Stat(pb::Stat { inode: entry.target, at: 0 });
         let ShardAnswer::Stat(reply) = self.read_at(InodeId(entry.target), stat).await? else { return None };
-        let (edge, found) = (Edge { directory, name: entry.name.clone() }, reply.attributes?);
+        let edge = Edge { directory, name: entry.name.clone() };
+        let found = reply.attributes?;
         let saves = found
             .linked
             .filter(|_| InodeId(entry.target).is_link())
@@ -91,7 +92,9 @@ impl Workload {
     }
 
     pub(super) async fn hard_link(&self, (old, found): (Edge, pb::Attributes), new: Edge) -> Option<()> {
-        let (file, new_directory, new_name) = (found.inode, new.directory.0, new.name);
+        let file = found.inode;
+        let new_directory = new.directory.0;
+        let new_name = new.name;
         let link = pb::HardLink {
             file,
             directory: old.directory.0,
@@ -107,7 +110,8 @@ impl Workload {
         if InodeId(link).shard() == new.directory.shard() || self.port().chance(ENDS_BETWEEN) {
             return None;
         }
-        let (name, died_at) = (stub(InodeId(link)).into(), result.time);
+        let name = stub(InodeId(link)).into();
+        let died_at = result.time;
         let name_it =
             pb::UndeleteInode { directory: anchor, name, died_at, target: link, new_directory, new_name };
         self.calls.crossdir(CrossdirOp::UndeleteInode(name_it), self.calls.patience()).await.ok()?.err()?;

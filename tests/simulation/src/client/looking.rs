@@ -145,7 +145,9 @@ impl Workload {
     }
 
     pub(super) async fn list_page(&self, id: u32, op: pb::List) -> Option<Result<pb::ListReply, ShardError>> {
-        let (shard, directory, at) = (InodeId(op.directory).shard(), op.directory, op.at);
+        let shard = InodeId(op.directory).shard();
+        let directory = op.directory;
+        let at = op.at;
         let until = self.calls.patience();
         let gave_up = |GaveUp| self.gave_up(id);
         match self.calls.read(shard, pb::shard_request::Op::List(op), until).await.map_err(gave_up).ok()? {
@@ -211,7 +213,8 @@ impl Workload {
 
     /// An instant that has been: mostly a recent one, sometimes any since the cluster was made.
     pub(super) fn past(&self) -> Time {
-        let (now, age) = (self.port().heard(), self.port().now().max(2));
+        let now = self.port().heard();
+        let age = self.port().now().max(2);
         let back = match self.port().below(10) {
             0..5 => self.port().random(|rng| rng.random_range(1..MILLISECOND)),
             5..8 => self.port().random(|rng| rng.random_range(1..2_000 * MILLISECOND)),
@@ -232,7 +235,8 @@ impl Workload {
         let at = self.port().chance(30).then(|| self.past());
         let id = self.begin(format!("walk {start} {path:?} at {at:?}"), Vec::new());
         let until = self.calls.patience();
-        let (mut here, mut rest) = (start, &path[..]);
+        let mut here = start;
+        let mut rest = &path[..];
         let claim = loop {
             let walk = pb::Walk {
                 start: here.0,

@@ -99,7 +99,8 @@ impl Client {
 
 impl Process for Client {
     fn start(&mut self, kernel: &mut Kernel) -> Result<(), String> {
-        let (program, me) = (Rc::clone(&self.program), self.me.clone());
+        let program = Rc::clone(&self.program);
+        let me = self.me.clone();
         self.begin(kernel, |port| program(&me, port));
         Ok(())
     }

@@ -82,7 +82,8 @@ pub(super) async fn run(workload: Workload) {
         stops: false.into(),
     });
     (0..PROGRAMS).for_each(|number| mount.spawn(Rc::clone(&mount).program(number)));
-    let (mut tasks, mut stop) = (Vec::new(), None);
+    let mut tasks = Vec::new();
+    let mut stop = None;
     poll_fn(|context| {
         if mount.stops.take() {
             stop = Some(Box::pin(mount.workload.port().sleep(2 * LIFETIME.as_nanos() as u64)));
@@ -155,7 +156,8 @@ impl Mount {
             {
                 key.identity = version.0;
             }
-            let (owner, handle) = (LockOwner(number), HandleId(number));
+            let owner = LockOwner(number);
+            let handle = HandleId(number);
             let action = [Action::Wait, Action::Wait, Action::Try, Action::Test][port.below(4)];
             let call = LockCall { action, range: self.range(kind), owner, pid: 1, node: NodeId(2), handle };
             self.lock_and_use(key, call).await;
@@ -175,7 +177,8 @@ impl Mount {
 
     fn range(&self, kind: LockKind) -> Range {
         let port = self.workload.port();
-        let (mode, first) = (if port.chance(60) { Mode::Exclusive } else { Mode::Shared }, port.below(CELLS));
+        let mode = if port.chance(60) { Mode::Exclusive } else { Mode::Shared };
+        let first = port.below(CELLS);
         match kind {
             LockKind::Flock => Range::whole(mode),
             LockKind::Fcntl => Range { first: first as u64, last: (first + port.below(2)) as u64, mode },
@@ -184,7 +187,8 @@ impl Mount {
 
     /// Returns whether the call has succeeded. Some callers are killed.
     async fn call(self: &Rc<Self>, key: Key, call: LockCall) -> bool {
-        let (port, id) = (self.workload.port(), RequestId(call.owner.0));
+        let port = self.workload.port();
+        let id = RequestId(call.owner.0);
         let patience = if port.chance(15) { port.below(50) as u64 * MILLISECOND } else { HANGS_AFTER };
         self.files.borrow_mut().entry(key).or_default();
         self.step(key, Event::Asked(id, call));
@@ -205,7 +209,8 @@ impl Mount {
         if !self.call(key, call).await || call.action == Action::Test {
             return;
         }
-        let (port, stamps) = (self.workload.port(), &self.workload.common.stamps);
+        let port = self.workload.port();
+        let stamps = &self.workload.common.stamps;
         let cells = call.range.first as usize..=call.range.last.min(CELLS as u64 - 1) as usize;
         cells.clone().for_each(|cell| self.read_and_stamp(key, cell, call.range.mode));
         self.check_stamps();
@@ -219,8 +224,8 @@ impl Mount {
 
     fn read_and_stamp(&self, key: Key, cell: usize, mode: Mode) {
         let (stamps, mut files) = (&mut *self.workload.common.stamps.borrow_mut(), self.files.borrow_mut());
-        let (file, latest) =
-            (files.entry(key).or_default(), &mut stamps.latest.entry(key.kind).or_default()[cell]);
+        let file = files.entry(key).or_default();
+        let latest = &mut stamps.latest.entry(key.kind).or_default()[cell];
         let read = file.draft.get(&cell).copied().unwrap_or(file.base[cell]);
         stamps.missed.extend((read + 1..=*latest).map(|stamp| (key.kind, cell, stamp)));
         if mode == Mode::Exclusive {

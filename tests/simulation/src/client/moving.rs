@@ -89,7 +89,8 @@ impl Calls {
                 proofs.push(Bytes::new());
                 continue;
             }
-            let (index, stripes) = (placed.index as usize, 0..blocks.stripes as usize);
+            let index = placed.index as usize;
+            let stripes = 0..blocks.stripes as usize;
             let turn = self.port.below(16);
             let mut read = ReadSpan::block(Arc::clone(span), index, stripes, |id| self.readable(id), turn);
             let bytes = Bytes::from(self.drive(&mut read).await?);
@@ -114,7 +115,9 @@ impl Calls {
         file: &pb::StoredFile,
         until: u64,
     ) -> Result<(), FileError> {
-        let (inode, mut size, mut crc) = (InodeId(file.file), file.size, file.crc);
+        let inode = InodeId(file.file);
+        let mut size = file.size;
+        let mut crc = file.crc;
         // Those are the sums of its own spans.
         if self.port.cluster.workload.has_loans() {
             let attributes = self.open(inode, until).await?.attributes.unwrap_or_default();
@@ -132,7 +135,8 @@ impl Calls {
         let attributes = pb::NewAttributes::default();
         let written = self.write_spans(inode, attributes, &contents, &policies, abandon, until).await?;
         let Some(written) = written else { return Ok(()) };
-        let (eden, cookie) = (written.eden.file, written.eden.cookie);
+        let eden = written.eden.file;
+        let cookie = written.eden.cookie;
         let swap = pb::SwapContents { file: file.file, eden, cookie, certify: written.certify };
         let arrived = self.port.now();
         let swap = async {

@@ -35,7 +35,8 @@ impl Calls {
             taken => taken,
         };
         let Some(reservation) = taken else { return Ok(None) };
-        let (id, cookie) = (reservation.file.0, reservation.cookie);
+        let id = reservation.file.0;
+        let cookie = reservation.cookie;
         let abandon = vec![Op::AbandonEden(pb::AbandonEden { file: id, cookie })];
         let blocks = encoded.new_blocks(kind.storage_class, Vec::new());
         if let Some(proofs) = self.write_once_each(reservation.into_writes(&blocks), &encoded).await {
@@ -114,7 +115,8 @@ fn linking(
     blocks: pb::NewBlocks,
     proofs: Vec<Bytes>,
 ) -> pb::LinkEden {
-    let (size, crc) = (file.contents.len() as u32, crc32fast::hash(file.contents));
+    let size = file.contents.len() as u32;
+    let crc = crc32fast::hash(file.contents);
     let span = Some(pb::NewSpan { offset: 0, size, crc, body: Some(pb::new_span::Body::Blocks(blocks)) });
     pb::LinkEden {
         file: id,

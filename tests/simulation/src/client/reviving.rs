@@ -71,8 +71,10 @@ impl Workload {
         let target = death.target;
         let born = |at| Claim::Born { edge: new.clone(), target: Some(target), at };
         let id = self.begin(format!("undelete {death:?} as {new:?}"), vec![born(None)]);
-        let (directory, name) = (death.edge.directory, death.edge.name.clone());
-        let (died_at, until) = (death.died_at.0, self.calls.patience());
+        let directory = death.edge.directory;
+        let name = death.edge.name.clone();
+        let died_at = death.died_at.0;
+        let until = self.calls.patience();
         let (answer, at) = if new.directory == directory && !target.is_directory() {
             let op = Op::Undelete(pb::Undelete {
                 directory: directory.0,
@@ -141,7 +143,9 @@ impl Workload {
         let noted = self.has_past(death.edge.directory, until).await;
         let purged = Claim::Purged { death: death.clone(), maker, noted, collected: None };
         let id = self.begin(format!("purge {death:?}"), vec![purged.clone()]);
-        let (directory, name, died_at) = (death.edge.directory, death.edge.name.clone(), death.died_at.0);
+        let directory = death.edge.directory;
+        let name = death.edge.name.clone();
+        let died_at = death.died_at.0;
         let local = !death.owned || (!target.is_directory() && target.shard() == directory.shard());
         let answer = if local {
             let purge = pb::Purge {
@@ -161,7 +165,8 @@ impl Workload {
                 (None, other) => return self.fail(id, &format!("answered {other:?}")),
             }
         } else {
-            let (directory, target) = (directory.0, target.0);
+            let directory = directory.0;
+            let target = target.0;
             let op = pb::PurgeInode { directory, name, died_at, target, removal: None };
             match self.calls.crossdir(CrossdirOp::PurgeInode(op), until).await {
                 Ok(Ok(CrossdirAnswer::PurgeInode(_))) => Ok(()),

@@ -66,7 +66,8 @@ impl Witnessed {
 
     pub fn note(&self, file: InodeId, span: &pb::Span) {
         for block in span.blocks.iter().flat_map(|blocks| &blocks.blocks) {
-            let (disk, key) = (BlockServiceId(block.block_service), SpanKey { file, offset: span.offset });
+            let disk = BlockServiceId(block.block_service);
+            let key = SpanKey { file, offset: span.offset };
             if !self.searched.borrow().contains(&disk) {
                 self.blocks.borrow_mut().entry(disk).or_default().insert(block.block, key);
             }
@@ -84,7 +85,8 @@ pub(crate) struct Member {
 impl Member {
     /// Runs beside the janitor's rounds, and is dropped with them.
     pub async fn run(self) {
-        let (boot, mut tasks) = (self.calls.port.random(RngCore::next_u64).max(1), Vec::new());
+        let boot = self.calls.port.random(RngCore::next_u64).max(1);
+        let mut tasks = Vec::new();
         loop {
             let report = pb::RegisterJanitor {
                 boot,
@@ -164,7 +166,8 @@ impl Member {
 
     /// Also returns how many files of its share the disk has.
     async fn search(&self, disk: BlockServiceId, garbage: Garbage) -> (Search, u64) {
-        let (mut search, mut own) = (Search::new(self.share.get()), 0);
+        let mut search = Search::new(self.share.get());
+        let mut own = 0;
         for shard in ShardId::all().take(self.common.shards) {
             match self.search_in(disk, shard, garbage, &mut search).await {
                 Ok(more) => own += more,
@@ -181,7 +184,8 @@ impl Member {
         garbage: Garbage,
         search: &mut Search,
     ) -> Result<u64, GaveUp> {
-        let (mut after_file, mut own) = (0, 0);
+        let mut after_file = 0;
+        let mut own = 0;
         while search.lists(shard) {
             let op = Read::ListServiceFiles(pb::ListServiceFiles {
                 block_service: disk.0,

@@ -108,7 +108,8 @@ impl Workload {
 
     /// Follows the words of the root for the newest files of a shard, which other clients are likely to use.
     async fn follow_tiers(&self) {
-        let (calls, until) = (self.calls.with_secret(), self.calls.patience());
+        let calls = self.calls.with_secret();
+        let until = self.calls.patience();
         let root = calls.walk(pb::Walk { start: InodeId::ROOT.0, ..Default::default() }, until).await;
         let Ok(Ok(ShardAnswer::Walk(root))) = root else { return };
         let Some(tiers) = pb::Tiers::of(&root.policies.unwrap_or_default()).if_set() else {
@@ -149,7 +150,8 @@ impl Workload {
         let stored =
             StoredSpan::from_wire(span.clone()).map_err(|error| FileError::Wrong(error.to_string()))?;
         let bytes = calls.read_span(stored).await.map_err(FileError::Blocks)?;
-        let (attributes, policies) = (pb::NewAttributes::default(), in_cloud(&policies()));
+        let attributes = pb::NewAttributes::default();
+        let policies = in_cloud(&policies());
         let written = calls.write_spans(file, attributes, &bytes, &policies, None, until).await?;
         let Some(written) = written else { return Ok(()) };
         if let Some(bucket) = self.common.bucket.as_ref().filter(|_| self.port().chance(DELETED)) {

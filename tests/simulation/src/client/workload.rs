@@ -294,7 +294,8 @@ impl Workload {
 
     /// `claims`: what it may bring about, should its answer never come.
     pub(super) fn begin(&self, what: String, claims: Vec<Claim>) -> u32 {
-        let (now, seen) = (self.port().now(), self.port().heard());
+        let now = self.port().now();
+        let seen = self.port().heard();
         let mut history = self.common.history.borrow_mut();
         let id = history.begin(self.client, what, now, seen);
         history.begun(id).possible.clone_from(&claims);
@@ -309,7 +310,8 @@ impl Workload {
     }
 
     pub(super) fn end(&self, id: u32, outcome: Outcome, claims: Vec<Claim>) {
-        let (now, heard) = (self.port().now(), self.port().heard());
+        let now = self.port().now();
+        let heard = self.port().heard();
         for claim in &claims {
             self.compare(id, outcome, claim);
             if let (Outcome::Acknowledged, Claim::Born { edge, .. } | Claim::Died { edge, .. }) =

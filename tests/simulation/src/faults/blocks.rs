@@ -27,7 +27,8 @@ impl World {
 
     /// People put the disks of a host into one of two failure domains, so that spans become crowded or exposed.
     pub(crate) fn move_to_rack(&mut self) {
-        let (id, rack) = (self.random_disk().0, self.kernel.rng.random_range(0..2));
+        let id = self.random_disk().0;
+        let rack = self.kernel.rng.random_range(0..2);
         self.kernel.note(format_args!("move the disks of {id} to rack {rack}"));
         if let Node::Blocks(host) = &mut self.nodes[id.0] {
             host.disks.iter_mut().for_each(|disk| disk.identity.failure_domain = format!("rack{rack}"));

@@ -111,7 +111,8 @@ impl World {
         self.review();
         self.drain_disk();
         self.take_image();
-        let (now, left) = (self.kernel.now, self.common.left.get());
+        let now = self.kernel.now;
+        let left = self.common.left.get();
         let is_waiting =
             self.disasters.again.is_some() || (!self.disasters.planned.is_empty() && now < WAIT_UNTIL);
         if is_waiting {
@@ -287,7 +288,8 @@ impl World {
         let changes = |world: &World| -> u64 {
             world.nodes.iter().map(|node| if let Node::Blocks(host) = node { host.changes } else { 0 }).sum()
         };
-        let (before, left) = (changes(self), self.common.left.get());
+        let before = changes(self);
+        let left = self.common.left.get();
         let failures = self.common.history.borrow().failures.len();
         let old_hosts: Vec<NodeId> = block_hosts.iter().copied().step_by(2).collect();
         self.move_block_hosts(&old_hosts, &self.cluster.clone())?;
@@ -307,7 +309,8 @@ impl World {
 
     /// Gives a node that is down the new cluster's settings, and a store an empty disk.
     fn install_anew(&mut self, id: NodeId) {
-        let (kernel, cluster) = (&mut self.kernel, self.cluster.clone());
+        let kernel = &mut self.kernel;
+        let cluster = self.cluster.clone();
         let node = &mut self.nodes[id.0];
         let me = node.me().clone();
         match node {
@@ -321,7 +324,8 @@ impl World {
 
     /// Writes the stores of the first machine.
     fn restore(&mut self, Backup { folder, cut }: &Backup) -> Result<Tables, String> {
-        let (manifest, bug) = (&cut.manifest, self.cluster.bug);
+        let manifest = &cut.manifest;
+        let bug = self.cluster.bug;
         let latest = manifest.groups.iter().map(|group| group.clock).fold(manifest.cut, u64::max);
         let now = wall(self.kernel.now, self.clocks[0].0).max(Time(latest).next());
         let restores =
@@ -371,7 +375,8 @@ impl World {
 
     /// Makes clients and checkers forget what the backup does not have.
     fn cut_history(&mut self, cut: &Cut, tables: &Tables) -> Result<(), String> {
-        let (common, facts) = (&self.common, Facts::of_tables(&tables.shards)?);
+        let common = &self.common;
+        let facts = Facts::of_tables(&tables.shards)?;
         let mut history = common.history.borrow_mut();
         history.cut(cut.began..cut.written_at, Time(cut.manifest.cut));
         let maker = |&directory: &_| history.get(facts.uid(directory)?);

@@ -57,7 +57,8 @@ impl World {
                 (vec![self.random_node(|node| matches!(node, Node::Client(_)))], self.on_machine(machine))
             }
             4 => {
-                let (one, other) = (self.random_machine(), self.random_machine());
+                let one = self.random_machine();
+                let other = self.random_machine();
                 (self.on_machine(one), self.on_machine(other))
             }
             shape => {
@@ -82,7 +83,8 @@ impl World {
     pub(super) fn partition(&mut self) {
         let partition = self.random_partition();
         self.report.fault(if partition.peers { "partition of stores" } else { "partition" });
-        let (pairs, peers) = (partition.pairs.len(), partition.peers);
+        let pairs = partition.pairs.len();
+        let peers = partition.peers;
         self.kernel.note(format_args!("cut {pairs} ways, from {:?}; peers {peers}", partition.pairs.first()));
         self.cut(&partition);
         self.kernel.fault_after(50 * MILLISECOND..5 * SECOND, Fault::Mend(partition));

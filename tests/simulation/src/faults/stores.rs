@@ -127,7 +127,8 @@ impl World {
         if !self.chaos || !leads || !self.bears_loss_of(damaged) || !self.up[behind.0] {
             return;
         }
-        let (node, kernel) = (&mut self.nodes[damaged.0], &mut self.kernel);
+        let node = &mut self.nodes[damaged.0];
+        let kernel = &mut self.kernel;
         let flipped = with_store!(node, |host| host.store.flip_log(kernel, &host.me, Some(group)));
         if flipped == Some(true) {
             self.report.fault("bad luck");

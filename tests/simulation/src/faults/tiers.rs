@@ -16,7 +16,8 @@ impl World {
             Some(1..7) => SECOND..6 * SECOND,
             _ => 500 * MILLISECOND..3 * SECOND * self.calm(),
         };
-        let (is_away, are_full) = (matches!(kind, Some(0..3)), matches!(kind, Some(3..7)));
+        let is_away = matches!(kind, Some(0..3));
+        let are_full = matches!(kind, Some(3..7));
         self.kernel.note(format_args!("bucket away: {is_away}; all disks full: {are_full}"));
         self.common.bucket.iter().for_each(|bucket| bucket.borrow_mut().is_away = is_away);
         for node in &mut self.nodes {

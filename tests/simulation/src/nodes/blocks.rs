@@ -172,7 +172,8 @@ impl BlockHost {
         if let Some(bucket) = self.bucket(start.block_service) {
             bucket.borrow().answers()?;
             let admission = WriteAdmission::decide(&bucket.borrow().identity, &start)?;
-            let (bytes, number) = (receive(parts, &admission)?.into(), kernel.tag());
+            let bytes = receive(parts, &admission)?.into();
+            let number = kernel.tag();
             self.changes += 1;
             let is_early = self.cluster.bug == Some(Bug::ProofBeforePut);
             let proof = is_early.then(|| Bytes::copy_from_slice(&admission.proof));
@@ -204,7 +205,8 @@ impl BlockHost {
         let place = disk.segments.append(&disk.identity, &admission, &bytes);
         let place = place.map_err(|_| BlockError::NoSpace)?;
         self.changes += 1;
-        let (from, tag) = (request.from, request.tag);
+        let from = request.from;
+        let tag = request.tag;
         if self.cluster.bug == Some(Bug::ProofBeforeSync) {
             disk.segments.placed(&disk.identity, admission.block, place);
             return Ok(Some(Bytes::copy_from_slice(&admission.proof)));
@@ -255,7 +257,8 @@ impl BlockHost {
     fn begin_filing(&mut self, kernel: &mut Kernel, request: &Envelope) -> Result<(), BlockError> {
         let message: pb::BackupFilesRequest = decode(&request.parts).ok_or(BlockError::Malformed)?;
         check_header(message.header.as_ref(), self.cluster.id)?;
-        let (place, number) = (BlockServiceId(message.block_service), kernel.tag());
+        let place = BlockServiceId(message.block_service);
+        let number = kernel.tag();
         let op = message.op.ok_or(BlockError::Malformed)?;
         self.filing.insert(number, Filing { from: request.from, tag: request.tag, place, op });
         self.next_step(kernel, number);

@@ -132,7 +132,9 @@ impl Coordinator {
         request: pb::CrossdirRequest,
     ) -> Result<Option<Answer>, String> {
         let refused = |error: CrossdirError| Ok(Some(Answer::Error(error.bare())));
-        let (wall, cluster, store) = (self.me.wall(kernel), &self.cluster, &mut self.store);
+        let wall = self.me.wall(kernel);
+        let cluster = &self.cluster;
+        let store = &mut self.store;
         let observe = |time| store.clock.observe(time, wall);
         let joined = self.joined.then_some(cluster.id);
         let Admitted { mut op, placing, .. } =
@@ -363,7 +365,8 @@ impl Coordinator {
             match self.cluster.bug {
                 Some(Bug::UnclearedMoves) => attributes.parent = Some(InodeId::ROOT.0),
                 Some(Bug::OneLook) => {
-                    let (inode, parent) = (attributes.inode, attributes.parent.unwrap_or(0));
+                    let inode = attributes.inode;
+                    let parent = attributes.parent.unwrap_or(0);
                     if parent != 0 {
                         self.looked.insert(inode, parent);
                     } else if let Some(&before) = self.looked.get(&inode) {
@@ -502,7 +505,8 @@ async fn step(
     request: pb::ShardRequest,
     is_lost: bool,
 ) -> (Received<ShardAnswer>, Time) {
-    let (lost, time) = (Cell::new(is_lost), Cell::new(Time::ZERO));
+    let lost = Cell::new(is_lost);
+    let time = Cell::new(Time::ZERO);
     let until = Duration::from_nanos(port.now()) + STEP_TIMEOUT;
     let question = Question {
         target: Target::Leader(shard.into()),
@@ -512,7 +516,8 @@ async fn step(
     };
     let attempt = |address: Arc<str>, pass_on| {
         let node = node_at(&address).filter(|_| !lost.replace(false));
-        let (request, time) = (wishing(&request, pass_on), &time);
+        let request = wishing(&request, pass_on);
+        let time = &time;
         async move {
             let parts = match node {
                 Some(node) => port.call(node, Rpc::Shard, vec![request], ATTEMPT_TIMEOUT).await,

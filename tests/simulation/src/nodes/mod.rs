@@ -232,7 +232,8 @@ pub(crate) type Asking<T> = Pin<Box<dyn Future<Output = T>>>;
 
 /// Lets all of them go on. Returns the results of those that have ended.
 pub(crate) fn go_on<T>(asking: &mut Vec<Asking<T>>) -> Vec<T> {
-    let (mut ended, mut context) = (Vec::new(), Context::from_waker(Waker::noop()));
+    let mut ended = Vec::new();
+    let mut context = Context::from_waker(Waker::noop());
     asking.retain_mut(|one| match one.as_mut().poll(&mut context) {
         Poll::Ready(result) => {
             ended.push(result);
@@ -276,7 +277,8 @@ impl RegistryLine {
             return;
         }
         for op in ops {
-            let (port, header) = (self.port.clone(), Some(request_header(cluster, time, true)));
+            let port = self.port.clone();
+            let header = Some(request_header(cluster, time, true));
             let request = pb::RegistryRequest { header, op: Some(op) };
             self.asking.push(Box::pin(async move { ask_registry(&port, request).await }));
         }
@@ -334,7 +336,8 @@ async fn ask_registry(port: &Port, request: pb::RegistryRequest) -> Option<(Time
         renewal: Duration::ZERO,
     };
     let attempt = |address: Arc<str>, pass_on| {
-        let (parts, node) = (vec![wishing(&request, pass_on)], node_at(&address));
+        let parts = vec![wishing(&request, pass_on)];
+        let node = node_at(&address);
         let asked = node.filter(|&node| node != REMOVED);
         let asked = asked.map(|node| port.call(node, Rpc::Registry, parts, ATTEMPT_TIMEOUT));
         async move {

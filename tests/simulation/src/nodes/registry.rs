@@ -105,12 +105,14 @@ impl Registry {
         };
         let passed_on = message.header.as_ref().is_some_and(|header| header.passed_on);
         let waiter = Waiter::new(request, message.header.as_ref());
-        let (wall, cluster, clock) = (self.me.wall(kernel), &self.cluster, &mut self.store.clock);
+        let wall = self.me.wall(kernel);
+        let cluster = &self.cluster;
+        let clock = &mut self.store.clock;
         let observe = |time| {
             clock.observe(time, wall);
         };
-        let (caller, is_secret) =
-            (cluster.caller(&request.parts), |secret: &Bytes| *secret == cluster.secret);
+        let caller = cluster.caller(&request.parts);
+        let is_secret = |secret: &Bytes| *secret == cluster.secret;
         let (op, write) = match admit(message, Some(cluster.id), observe, &caller, is_secret) {
             Ok(Admitted { op, write, .. }) => (op, write),
             Err(error) => return Ok(Some(Answer::Error(error))),
@@ -142,7 +144,9 @@ impl Registry {
         op: &Op,
         write: WriteId,
     ) -> Result<Option<Answer>, String> {
-        let (now, wall, bug) = (self.even(kernel), self.me.wall(kernel), self.cluster.bug);
+        let now = self.even(kernel);
+        let wall = self.me.wall(kernel);
+        let bug = self.cluster.bug;
         let (Some(health), Some(view)) = (&mut self.health, self.store.view(GROUP)) else {
             return Ok(Some(self.not_leader()));
         };

@@ -46,7 +46,8 @@ impl World {
     where
         R: Request<Reply: Message + Default> + Message + Default,
     {
-        let (me, life) = (envelope.to, self.nodes[envelope.to.0].me().life);
+        let me = envelope.to;
+        let life = self.nodes[envelope.to.0].me().life;
         if !envelope.reply {
             let Some(mut request) = decode::<R>(&envelope.parts) else { return Some(envelope) };
             let Some(group) = relay::take_wish(&mut request) else { return Some(envelope) };
@@ -82,7 +83,8 @@ impl World {
 
     /// A store answers those requests itself whose leader it no longer follows.
     pub(crate) fn give_up_passing(&mut self, node: NodeId) {
-        let (life, now) = (self.nodes[node.0].me().life, self.kernel.now);
+        let life = self.nodes[node.0].me().life;
+        let now = self.kernel.now;
         let waiting = self.passing.range((node, 0)..=(node, u64::MAX));
         let waiting: Vec<_> = waiting.map(|(&key, passing)| (key, passing.group, passing.leader)).collect();
         for (key, group, leader) in waiting {

@@ -200,7 +200,8 @@ impl Segments {
         let there: BTreeSet<u32> = self.files.paths().iter().filter_map(|path| number(path)).collect();
         recovery.found(&there);
         let before: BTreeSet<BlockId> = recovery.index.blocks().map(|(block, _)| block).collect();
-        let (mut to_erase, mut open) = (Vec::new(), None);
+        let mut to_erase = Vec::new();
+        let mut open = None;
         for &segment in &there {
             if recovery.is_sealed(segment) {
                 continue;

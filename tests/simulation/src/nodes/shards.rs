@@ -138,7 +138,8 @@ fn storage(error: impl std::fmt::Display) -> String {
 
 impl ShardStore {
     pub fn new(kernel: &mut Kernel, me: Me, cluster: Cluster, release: Release) -> ShardStore {
-        let (bug, line) = (cluster.bug, RegistryLine::new(&me, &cluster));
+        let bug = cluster.bug;
+        let line = RegistryLine::new(&me, &cluster);
         let program = Arc::new(AtomicU32::new(release.level()));
         let here = Arc::clone(&program);
         let store = Store::new(kernel, &cluster, move |id: GroupId| {
@@ -253,7 +254,9 @@ impl ShardStore {
         mut request: pb::ShardRequest,
     ) -> Result<Option<Answer>, String> {
         let share = request.share.take();
-        let (wall, cluster, store) = (self.me.wall(kernel), &self.cluster, &mut self.store);
+        let wall = self.me.wall(kernel);
+        let cluster = &self.cluster;
+        let store = &mut self.store;
         let observe = |time| store.clock.observe(time, wall);
         let is_secret = |secret: &Bytes| *secret == cluster.secret;
         let admitted = admit(request, Some(cluster.id), observe, caller, is_secret);
@@ -327,7 +330,8 @@ impl ShardStore {
 
     /// Answers a read that waits for consensus no longer.
     fn end(&mut self, kernel: &mut Kernel, Ended { mut read, result }: Ended<Reading>) -> Result<(), String> {
-        let (waiter, shard) = (read.waiter, read.shard);
+        let waiter = read.waiter;
+        let shard = read.shard;
         let shared = read.shared.take().filter(|_| result.is_ok());
         let answer = match (result, &read.op) {
             (Ok(()), Op::AwaitRecall(op)) => self.renew_reader(kernel, waiter, shard, op.clone())?,
@@ -394,14 +398,18 @@ impl ShardStore {
     fn write(&mut self, kernel: &mut Kernel, writing: Writing) -> Result<Option<Answer>, String> {
         let Writing { waiter, shard, ref header, authorized, ref write, ref checked, .. } = writing;
         let leader = self.leader(kernel);
-        let (session, wall) = (SessionId(header.session), self.me.wall(kernel));
-        let (services, rng, bug) = (&self.services, &mut kernel.rng, self.cluster.bug);
+        let session = SessionId(header.session);
+        let wall = self.me.wall(kernel);
+        let services = &self.services;
+        let rng = &mut kernel.rng;
+        let bug = self.cluster.bug;
         let mut room = check_room(shard, write, authorized, services, self.store.is_almost_full);
         if bug == Some(Bug::FullRefusesAll) && self.store.is_almost_full && !authorized {
             room = Err(ShardError::NoSpace.bare());
         }
         let heard = lacks_clock(bug, header, write).then(|| std::mem::take(&mut self.store.clock));
-        let (mut chosen, mut admission) = (None, None);
+        let mut chosen = None;
+        let mut admission = None;
         let prepare = |view: &MemoryTable, now| {
             room?;
             let mut entropy = || rng.next_u64();

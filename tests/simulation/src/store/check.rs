@@ -74,7 +74,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
     /// For each group how far it is, the hash it says it has, and the one its rows have.
     fn hashes(&self) -> BTreeMap<GroupId, (u64, StateHash, StateHash)> {
         let of_group = |id| {
-            let (status, mut rows) = (self.replicas()?.status(id)?, StateHash::default());
+            let status = self.replicas()?.status(id)?;
+            let mut rows = StateHash::default();
             self.local_view(id)?.iter().for_each(|(key, value)| rows.insert(key, value));
             Some((id, (status.applied_index, status.state_hash, rows)))
         };

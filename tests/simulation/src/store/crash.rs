@@ -212,7 +212,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
 }
 
 pub(super) fn new_stores(bug: Option<Bug>) -> (MemoryLog, MemoryState, MemorySnapshots) {
-    let (log, mut snapshots) = (MemoryLog::default(), MemorySnapshots::default());
+    let log = MemoryLog::default();
+    let mut snapshots = MemorySnapshots::default();
     match bug {
         Some(Bug::SkipFsync) => log.skip_sync(),
         Some(Bug::ForgetVote) => log.forget_votes(),

@@ -28,7 +28,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
             return false;
         }
         let group = group.unwrap_or_else(|| groups[kernel.rng.random_range(0..groups.len())]);
-        let (from_end, bit) = (kernel.rng.random_range(0..4), kernel.rng.random_range(0..1 << 12));
+        let from_end = kernel.rng.random_range(0..4);
+        let bit = kernel.rng.random_range(0..1 << 12);
         let flipped = replicas.log().flip(group, from_end, bit);
         if flipped {
             kernel.note(format_args!("{} a bit of the log of {group} flips", me.id));

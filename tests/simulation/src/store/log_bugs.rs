@@ -13,7 +13,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
     pub fn read_log_unconfirmed(&self, op: &pb::ReadLog) -> Option<pb::ReadLogReply> {
         let part = |cursor: &pb::LogCursor| {
             let id = GroupId(cursor.group as u16);
-            let (view, status) = (self.view(id)?, self.replicas()?.status(id)?);
+            let view = self.view(id)?;
+            let status = self.replicas()?.status(id)?;
             let entries = self.entries(id, cursor.index, status.applied_index)?;
             let hash = Bytes::copy_from_slice(&status.state_hash.to_bytes());
             let end = Some(pb::LogEnd { hash, clock: group::clock(view).ok()?.0, has_pending: false });
@@ -27,9 +28,11 @@ impl<M: Machine + Clone + 'static> Store<M> {
 
     /// [`crate::Bug::UncommittedEntries`]: a part ends with the leader's last entry, and with the state that this would give.
     pub(super) fn add_uncommitted(&self, part: &mut pb::LogPart) -> Option<()> {
-        let (id, replicas) = (GroupId(part.group as u16), self.replicas()?);
+        let id = GroupId(part.group as u16);
+        let replicas = self.replicas()?;
         let (status, (_, last, _)) = (replicas.status(id)?, replicas.log().ends(id)?);
-        let (machine, known) = ((self.machine_of)(id)?, part.entries.len());
+        let machine = (self.machine_of)(id)?;
+        let known = part.entries.len();
         part.end.as_ref()?;
         append(part, self.entries(id, status.applied_index, last)?);
         let mut tx = Tx::new(self.view(id)?, status.state_hash);

@@ -263,7 +263,8 @@ impl World {
         machine: usize,
         task: impl Fn(&Me, Port, Rc<Common>) -> Task + 'static,
     ) -> NodeId {
-        let (me, common) = (self.me(machine), Rc::clone(&self.common));
+        let me = self.me(machine);
+        let common = Rc::clone(&self.common);
         let program = Rc::new(move |me: &Me, port| task(me, port, Rc::clone(&common)));
         self.add(Node::Client(Box::new(Client::new(me, self.cluster.clone(), program))));
         NodeId(self.nodes.len() - 1)

@@ -222,7 +222,8 @@ impl World {
     }
 
     fn check_is_well(&mut self) -> Result<(), String> {
-        let (map, now) = (self.map(), time(self.now));
+        let map = self.map();
+        let now = time(self.now);
         let calendar = map.calendar.clone().unwrap_or_default();
         let is_off = |host: &mut Host| {
             Duration::from_nanos(calendar.date(host.clock.now()).0.abs_diff(now.0)) > TOLERANCE

@@ -89,7 +89,8 @@ impl Rack {
         for _ in 0..directories {
             let id = self.disks.len() as u64 + 1;
             let failure_domain = if host == 0 { format!("disk-{id:02}") } else { format!("host{host}") };
-            let (host, capacity_bytes) = (format!("host{host}"), bytes / directories);
+            let host = format!("host{host}");
+            let capacity_bytes = bytes / directories;
             self.disks.push(Disk {
                 id,
                 host,
@@ -236,7 +237,8 @@ impl Rack {
         let (parity, data) = (u64::from(parity), u64::from(2 * parity).max(4));
         let after_losing = |drives: u64| {
             let (lost, left) = sizes.split_at(drives as usize);
-            let (all, spare) = (left.iter().map(|(_, bytes)| bytes).sum::<u64>(), parity - drives);
+            let all = left.iter().map(|(_, bytes)| bytes).sum::<u64>();
+            let spare = parity - drives;
             let parity_on = |host: &String| {
                 let bytes: u64 = left.iter().filter(|((of, _), _)| of == host).map(|(_, bytes)| bytes).sum();
                 let blocks = parity - lost.iter().filter(|((of, _), _)| of == host).count() as u64;

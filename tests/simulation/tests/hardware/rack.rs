@@ -39,7 +39,8 @@ pub struct Rack {
 
 impl Rack {
     pub fn new(seed: u64) -> Rack {
-        let (rng, mut table) = (ChaCha8Rng::seed_from_u64(seed), MemoryTable::default());
+        let rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut table = MemoryTable::default();
         let mut tx = Tx::new(&table, StateHash::default());
         ShardMachine { shard: SHARD }.genesis(&mut tx).unwrap();
         let (batch, _) = tx.finish();
@@ -108,7 +109,8 @@ impl Rack {
         let (_, usual) = policy::longest_span(&policies).unwrap();
         let pb::AddCopy { eden: file, cookie, certify } =
             self.write(size, usual, policy::fitting(&policies).unwrap())?;
-        let (directory, name) = (InodeId::ROOT.0, file.to_string().into());
+        let directory = InodeId::ROOT.0;
+        let name = file.to_string().into();
         let link = pb::LinkEden {
             file,
             cookie,
@@ -191,7 +193,8 @@ impl Rack {
     ) -> Result<pb::AddCopy, String> {
         let mut start = |pb::SpanLayout { storage_class, data, parity }| {
             let blocks = vec![pb::NewBlock { crc: CRC, cell_crcs: vec![CRC] }; (data + parity) as usize];
-            let (cell_size, fitting) = (size.div_ceil(data), Some(fitting));
+            let cell_size = size.div_ceil(data);
+            let fitting = Some(fitting);
             let blocks = pb::NewBlocks {
                 storage_class,
                 data,

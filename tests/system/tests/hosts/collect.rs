@@ -154,7 +154,8 @@ fn what_is_due_is_counted_in_all_directories() {
     const FILES: usize = 60;
     let folder = scratch();
     let up = start_to_watch(&folder.path().join("data"));
-    let (ctl, runtime) = (up.ctl().with_secret(up.data().join("secret")), runtime());
+    let ctl = up.ctl().with_secret(up.data().join("secret"));
+    let runtime = runtime();
     let status = || ctl.ok("gc status --json").json();
     ctl.ok("mkdir /d");
     ctl.ok("policy set /d keep=0s --now");
@@ -220,7 +221,8 @@ fn a_pause_stops_collection_in_the_middle_of_a_directory() {
     until("it has counted what is due", COUNT_LIMIT, || status()["seconds_left"].as_u64());
     ctl.ok("gc pause");
     until("it stops", STOPS_WITHIN, || status()["state"].as_str()?.starts_with("paused").then_some(()));
-    let (stopped, left) = (status(), dead(&ctl, "/d").len());
+    let stopped = status();
+    let left = dead(&ctl, "/d").len();
     assert!(left > 0, "{stopped}");
     assert_eq!(stopped["freed_names"], VERSIONS - left);
     assert_about(&stopped["due_names"], left, VERSIONS, &stopped);
@@ -292,7 +294,8 @@ fn a_snapshot_is_of_the_directory_that_was_there_and_can_be_removed_without_it()
     let ctl = up.ctl();
     ctl.ok("mkdir /d");
     put(&ctl, "/d/f", b"1");
-    let (then, inode) = (now(&up), ctl.ok("stat --json /d").json()["inode"].clone());
+    let then = now(&up);
+    let inode = ctl.ok("stat --json /d").json()["inode"].clone();
     ctl.ok("rm -r /d");
     ctl.ok("mkdir /d");
     let made = ctl.ok(&format!("snapshot create --json --at {then} before /d")).json();
@@ -364,7 +367,8 @@ fn a_snapshot_without_a_path_can_be_removed_after_its_directory() {
         let client = up.client().await;
         let directory = client.resolve("/d").await.unwrap();
         for name in ["daily-1", "daily-2", "daily-3"] {
-            let (name, instant) = (name.to_owned(), client.now());
+            let name = name.to_owned();
+            let instant = client.now();
             let snapshot = Snapshot { name, directory, instant, ..Snapshot::default() };
             client.create_snapshot(snapshot).await.unwrap();
         }
@@ -402,13 +406,15 @@ fn a_snapshot_without_a_path_can_be_removed_after_its_directory() {
 fn a_deleted_directory_with_snapshots_is_found_by_its_path() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     let client = runtime.block_on(up.client());
     runtime.block_on(until_upgraded(&client));
     let create = |name: &str, path: &str| {
         runtime.block_on(async {
             let directory = client.resolve(path).await.unwrap();
-            let (name, instant) = (name.to_owned(), client.now());
+            let name = name.to_owned();
+            let instant = client.now();
             let snapshot = Snapshot { name, directory, instant, ..Snapshot::default() };
             client.create_snapshot(snapshot).await.unwrap().directory
         })
@@ -419,7 +425,8 @@ fn a_deleted_directory_with_snapshots_is_found_by_its_path() {
         listed.as_array().unwrap().iter().map(inode).collect::<Vec<_>>()
     };
     ctl.ok("mkdir -p /d /above/below");
-    let (first, below) = (create("daily-1", "/d"), create("daily-1", "/above/below"));
+    let first = create("daily-1", "/d");
+    let below = create("daily-1", "/above/below");
     create("daily-2", "/d");
     ctl.ok("rmdir /d");
     ctl.ok("rm -r /above");
@@ -451,7 +458,8 @@ fn a_deleted_directory_with_snapshots_is_found_by_its_path() {
 fn what_is_read_or_has_an_older_name_is_not_called_due() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     let client = runtime.block_on(up.client());
     runtime.block_on(until_upgraded(&client));
     ctl.ok("policy set / keep=30d --now");

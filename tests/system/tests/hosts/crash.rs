@@ -320,7 +320,8 @@ fn a_put_cut_off_has_no_name() {
         let ctl = up.ctl().in_folder(folder.path());
         let name = format!("/large-{round}");
         let putting = {
-            let (ctl, name) = (ctl.clone(), name.clone());
+            let ctl = ctl.clone();
+            let name = name.clone();
             std::thread::spawn(move || ctl.run(["put", "--timeout", "300ms", "large", &name]))
         };
         // At the first blocks, and later and later.

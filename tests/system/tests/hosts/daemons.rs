@@ -67,7 +67,8 @@ async fn work(client: Client, home: String, stop: Arc<AtomicBool>) -> u64 {
     let mut n = 0;
     while !stop.load(Ordering::Relaxed) {
         let size = sizes[n as usize % sizes.len()];
-        let (directory, file) = (format!("{home}/d{n}"), format!("{home}/f{n}"));
+        let directory = format!("{home}/d{n}");
+        let file = format!("{home}/f{n}");
         client.mkdir(&directory, None).await.unwrap();
         let contents = bytes(size, n);
         client
@@ -304,7 +305,8 @@ fn what_libraries_log_is_logged() {
 #[test]
 fn what_belongs_to_another_cluster_is_refused() {
     let folder = scratch();
-    let (ours, theirs) = (folder.path().join("ours"), folder.path().join("theirs"));
+    let ours = folder.path().join("ours");
+    let theirs = folder.path().join("theirs");
     let mut first = Daemons::start(&ours);
     first.ctl().run_with(["put", "-", "/f"], &bytes(100_000, 1)).ok();
     let id = first.ctl().ok("status --json").json()["cluster_id"].as_str().unwrap().to_owned();
@@ -312,7 +314,8 @@ fn what_belongs_to_another_cluster_is_refused() {
     let (_other, address) = shuckle(
         program("eggs-shuckle").args(["--listen", "127.0.0.1:0"]).arg("--data").arg(theirs.join("shuckle")),
     );
-    let (address, secret) = (address.to_string(), theirs.join("shuckle/secret"));
+    let address = address.to_string();
+    let secret = theirs.join("shuckle/secret");
     for name in ["shard", "crossdir", "blockd-a"] {
         first.stop(name);
     }
@@ -324,7 +327,8 @@ fn what_belongs_to_another_cluster_is_refused() {
     let disk = format!("{}:FLASH", text(&first.disk("blockd-a", 0)));
     refused("eggs-blockd", &address, &secret, &["--failure-domain", "x", "--disk", &disk], &["cluster"]);
     // The wrong secret, another kind of directory, one in use, a port in use.
-    let (ours_address, ours_secret) = (first.shuckle().to_string(), first.secret());
+    let ours_address = first.shuckle().to_string();
+    let ours_secret = first.secret();
     let new = text(&folder.path().join("new"));
     refused("eggs-crossdir", &ours_address, &secret, &["--data", &crossdir], &["secret"]);
     refused("eggs-crossdir", &ours_address, &folder.path().join("no-file"), &["--data", &new], &["no-file"]);
@@ -355,7 +359,8 @@ fn nothing_empty_takes_the_place_of_the_only_replica() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     daemons.ctl().ok("mkdir -p /a/b");
-    let (address, secret) = (daemons.shuckle().to_string(), daemons.secret());
+    let address = daemons.shuckle().to_string();
+    let secret = daemons.secret();
     let empty = daemons.data("empty").display().to_string();
     // While the one is there, and while it is away.
     refused("eggs-shard", &address, &secret, &["--host", "host-a", "--data", &empty], &["host-a"]);

@@ -24,7 +24,8 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Refusal {
 
 /// One thing after another dies and comes back in directories of its own; every answer is what it must be.
 async fn revolve(client: Client, n: usize, done: Arc<AtomicBool>, rounds: Arc<AtomicUsize>) {
-    let (left, right) = (format!("/left-{n}"), format!("/right-{n}"));
+    let left = format!("/left-{n}");
+    let right = format!("/right-{n}");
     let [l, r] = [left.clone(), right.clone()];
     let left = client.mkdir(&left, None).await.unwrap();
     let right = client.mkdir(&right, None).await.unwrap();
@@ -72,7 +73,8 @@ fn whoever_is_killed_each_undelete_and_purge_happens_once() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     let runtime = runtime();
-    let (done, rounds) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let done = Arc::new(AtomicBool::new(false));
+    let rounds = Arc::new(AtomicUsize::new(0));
     let workers: Vec<_> = runtime.block_on(async {
         let client = daemons.client().await;
         let work = |n| tokio::spawn(revolve(client.clone(), n, Arc::clone(&done), Arc::clone(&rounds)));

@@ -222,7 +222,8 @@ fn damaged_blocks_are_read_around_and_reported() {
     // Parts of files too, wherever they begin.
     let whole = fs::read(source.join("2500000-1")).unwrap();
     for _ in 0..10 {
-        let (offset, length) = (rng.random_range(0..whole.len()), rng.random_range(1..300_000));
+        let offset = rng.random_range(0..whole.len());
+        let length = rng.random_range(1..300_000);
         let part = ctl.ok(&format!("cat --offset {offset} --length {length} /data/2500000-1")).stdout;
         assert!(part == whole[offset..whole.len().min(offset + length)], "{offset} {length}");
     }
@@ -240,7 +241,8 @@ fn the_folder_of_a_disk_that_is_not_mounted_is_left_alone() {
     let mut daemons = Daemons::start(folder.path());
     let ctl = daemons.ctl().with_secret(daemons.secret());
     ctl.run_with(["put", "-", "/f"], &bytes(3_000_000, 1)).ok();
-    let (disk, away) = (daemons.disk("blockd-a", 1), folder.path().join("away"));
+    let disk = daemons.disk("blockd-a", 1);
+    let away = folder.path().join("away");
     let identity = fs::read(disk.join("identity")).unwrap();
     // What a mount point looks like while its disk is not there, at a boot.
     daemons.stop("blockd-a");

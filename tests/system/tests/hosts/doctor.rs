@@ -16,7 +16,8 @@ use crate::hosts::clocks::{AHEAD, ask_at, wall};
 
 /// Waits until `doctor` has named each of these faults.
 fn until_named(ctl: &Ctl, faults: &[&str]) {
-    let (mut left, deadline) = (faults.to_vec(), Instant::now() + TOO_LONG);
+    let mut left = faults.to_vec();
+    let deadline = Instant::now() + TOO_LONG;
     while !left.is_empty() {
         let report = ctl.run(["doctor"]).text();
         left.retain(|fault| !report.contains(*fault));
@@ -61,7 +62,8 @@ fn join(daemons: &Daemons, name: &str, words: &[&str]) -> Process {
 
 /// The folders of the disks with the blocks of a file.
 fn holders(ctl: &Ctl, file: &str) -> Vec<PathBuf> {
-    let (stat, disks) = (ctl.run(["stat", "--json", file]).ok().json(), ctl.ok("disk ls --json").json());
+    let stat = ctl.run(["stat", "--json", file]).ok().json();
+    let disks = ctl.ok("disk ls --json").json();
     let folder_of = |block: &serde_json::Value| -> PathBuf {
         let mut disks = disks.as_array().unwrap().iter();
         let disk = disks.find(|disk| disk["id"] == block["block_service"]).unwrap();
@@ -111,7 +113,8 @@ fn real_faults_are_named_and_nothing_else() {
     });
     other_host.kill();
     // Disks that are full, at an address that nobody reaches, or of another version.
-    let (closed, old) = (closed_port(), other_version().to_string());
+    let closed = closed_port();
+    let old = other_version().to_string();
     let disks = [(path("small/disk:HDD"), &closed), (path("old:4"), &old)];
     let _disks = disks.map(|(disk, address)| {
         let process = join(&daemons, "blockd", &["--disk", &disk, "--advertise", address]);

@@ -43,11 +43,13 @@ fn what_was_acknowledged_outlives_kills_lost_disks_and_flipped_bits() {
     let runtime = runtime();
     let client = runtime.block_on(daemons.client());
     let acknowledged = Acknowledged::default();
-    let (written, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let written = Arc::new(AtomicU64::new(0));
+    let stop = Arc::new(AtomicBool::new(false));
     runtime.block_on(client.mkdir("/load", None)).unwrap();
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
-            let (client, acknowledged) = (client.clone(), acknowledged.clone());
+            let client = client.clone();
+            let acknowledged = acknowledged.clone();
             runtime.spawn(write(client, writer, acknowledged, written.clone(), stop.clone()))
         })
         .collect();
@@ -186,7 +188,8 @@ fn flip_bits(disk: &Path, random: &mut impl rand::Rng) -> u32 {
     for _ in 0..flips {
         let (path, length) = files.choose(random).unwrap();
         let file = File::options().read(true).write(true).open(path).unwrap();
-        let (at, bit) = (random.random_range(0..*length), random.random_range(0..8));
+        let at = random.random_range(0..*length);
+        let bit = random.random_range(0..8);
         let mut byte = [0];
         file.read_exact_at(&mut byte, at).unwrap();
         file.write_all_at(&[byte[0] ^ (1 << bit)], at).unwrap();

@@ -24,7 +24,8 @@ fn header(cluster: &[u8], sequence: u64) -> Option<pb::RequestHeader> {
 }
 
 fn mkdir(cluster: &[u8], sequence: u64, name: &str) -> Vec<u8> {
-    let (parent, name) = (InodeId::ROOT.0, name.to_owned().into());
+    let parent = InodeId::ROOT.0;
+    let name = name.to_owned().into();
     let mkdir = pb::Mkdir { parent, name, ..pb::Mkdir::default() };
     let op = Some(pb::crossdir_request::Op::Mkdir(mkdir));
     pb::CrossdirRequest { header: header(cluster, sequence), op, placing: 0 }.encode_to_vec()

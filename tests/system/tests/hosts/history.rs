@@ -28,8 +28,11 @@ fn await_event(ctl: &Ctl, words: &str) {
 fn traffic_events_and_the_audit_log_are_recorded_and_survive_a_kill() {
     let folder = scratch();
     let data = folder.path().join("data");
-    let (up, runtime) = (Up::start(&data), runtime());
-    let (ctl, line, file) = (up.ctl(), up.ctl().add_user("ann", "writer"), folder.path().join("ann"));
+    let up = Up::start(&data);
+    let runtime = runtime();
+    let ctl = up.ctl();
+    let line = up.ctl().add_user("ann", "writer");
+    let file = folder.path().join("ann");
     write_private(&file, &line);
     up.ctl().with_login(file.clone()).ok("events");
     up.ctl().with_login(file).refused("events --audit", &["needs the role admin"]);
@@ -78,7 +81,8 @@ fn traffic_events_and_the_audit_log_are_recorded_and_survive_a_kill() {
     up.kill();
 
     let up = Up::start(&data);
-    let (ctl, page) = (up.ctl(), |path: &str| json(up.address(), &format!("/api/v1/{path}")));
+    let ctl = up.ctl();
+    let page = |path: &str| json(up.address(), &format!("/api/v1/{path}"));
     assert_eq!(page("activity?range=month")["total"]["written_bytes"], written);
     assert!(page("growth")["used_bytes"].as_u64() >= Some(FILE_BYTES));
     assert_eq!(since(&up), lost_since);
@@ -101,9 +105,11 @@ fn traffic_events_and_the_audit_log_are_recorded_and_survive_a_kill() {
 
 #[test]
 fn another_leader_goes_on_with_the_history() {
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
-    let (ctl, client) = (hosts.ctl(), runtime.block_on(hosts.client()));
+    let ctl = hosts.ctl();
+    let client = runtime.block_on(hosts.client());
     runtime.block_on(client.note_in_audit_log("set_quota", "/a\nb")).unwrap();
     let leads =
         |host: &usize| json(hosts.address(*host, "shuckle"), "/api/v1/status")["registry"]["here"] == true;

@@ -70,7 +70,8 @@ fn a_signal_ends_a_command_that_asks() {
     let ctl = up.ctl();
     ctl.run_with(["put", "-", "/f"], b"1").ok();
     let mut command = Unread::start(&ctl, "rm -i /f");
-    let (expected, mut question) = (b"eggsctl: rm: remove /f? [y/N] ", [0; 30]);
+    let expected = b"eggsctl: rm: remove /f? [y/N] ";
+    let mut question = [0; 30];
     command.0.stderr.as_mut().unwrap().read_exact(&mut question).unwrap();
     assert_eq!(&question, expected, "{}", String::from_utf8_lossy(&question));
     assert_eq!(command.end(Signal::INT), Some(130));

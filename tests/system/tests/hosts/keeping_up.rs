@@ -77,11 +77,13 @@ fn a_deleted_tree_goes_in_one_visit() {
     const LEVELS: usize = 60;
     let folder = scratch();
     let up = Up::start_to_collect_after(&folder.path().join("data"), GRACE);
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     ctl.ok("mkdir /d");
     set_policy(&up, "/d keep=30d versions=0");
     pause(&up, true);
-    let (client, mut path) = (runtime.block_on(up.client()), "/d".to_owned());
+    let client = runtime.block_on(up.client());
+    let mut path = "/d".to_owned();
     for level in 0..LEVELS {
         // The first death in each directory comes before those below it, and so does its look.
         (0..2).for_each(|_| runtime.block_on(fill(&client, &path, 1)));
@@ -111,7 +113,8 @@ fn a_directory_takes_one_command_and_a_large_one_takes_long_steps() {
     const LARGE: u64 = 10_000;
     let folder = scratch();
     let up = Up::start_to_collect_after(&folder.path().join("data"), GRACE);
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     ctl.ok("mkdir /d");
     set_policy(&up, "/d keep=0s");
     pause(&up, true);
@@ -163,9 +166,11 @@ fn three_janitors_collect_a_share_each_and_take_over_that_of_a_dead_one() {
     const JANITORS: [&str; 3] = ["janitor-a", "janitor-b", "janitor-c"];
     const DIRECTORIES: u64 = 24;
     const FILES: u64 = 5;
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let mut daemons = Daemons::start_to_collect_after(folder.path(), 1);
-    let (ctl, client) = (daemons.ctl(), runtime.block_on(daemons.client()));
+    let ctl = daemons.ctl();
+    let client = runtime.block_on(daemons.client());
     runtime.block_on(until_upgraded(&client));
     for janitor in JANITORS {
         daemons.launch_with(janitor, &["--collect-interval", "200ms"]);
@@ -280,10 +285,13 @@ fn what_is_due_stays_bounded_beside_a_steady_writer() {
     const SAMPLE: Duration = Duration::from_secs(30);
     /// The collector works as hard as it can when it is 90 s late. No name may wait for longer than this many samples.
     const SAMPLES_LATE_MAX: usize = 8;
-    let (folder, seconds) = (scratch(), Duration::from_secs(sized("EGGS_TEST_SECONDS", 1200)));
+    let folder = scratch();
+    let seconds = Duration::from_secs(sized("EGGS_TEST_SECONDS", 1200));
     let data = std::env::var_os("EGGS_TEST_DATA").map_or_else(|| folder.path().join("data"), PathBuf::from);
     let up = Up::start_to_collect_with(&data, GRACE, &[]);
-    let (ctl, files, began) = (up.ctl(), sized("EGGS_TEST_FILES", 100_000), Instant::now());
+    let ctl = up.ctl();
+    let files = sized("EGGS_TEST_FILES", 100_000);
+    let began = Instant::now();
     ctl.ok("mkdir -p --spread /loaded");
     runtime().block_on(async { load(&up.client().await, files).await });
     println!("{files} files are there after {} s", began.elapsed().as_secs());
@@ -297,7 +305,9 @@ fn what_is_due_stays_bounded_beside_a_steady_writer() {
     let pass =
         writer(&std::env::var("EGGS_TEST_WRITER").unwrap_or("versions".to_owned()), &up, folder.path());
     let collected = || metric(up.address(), "eggs_janitor_collected_entries_total", "") as u64;
-    let (died, first, began) = (AtomicU64::new(0), collected(), Instant::now());
+    let died = AtomicU64::new(0);
+    let first = collected();
+    let began = Instant::now();
     let mut samples = VecDeque::from([(0, 0)]);
     std::thread::scope(|scope| {
         let died = &died;
@@ -308,10 +318,13 @@ fn what_is_due_stays_bounded_beside_a_steady_writer() {
         });
         while began.elapsed() < seconds && !writing.is_finished() {
             std::thread::sleep(SAMPLE);
-            let (now, status) = ((died.load(Ordering::Relaxed), collected() - first), status(&ctl));
-            let (last, waiting) = (samples[samples.len() - 1], now.0.saturating_sub(now.1));
+            let now = (died.load(Ordering::Relaxed), collected() - first);
+            let status = status(&ctl);
+            let last = samples[samples.len() - 1];
+            let waiting = now.0.saturating_sub(now.1);
             let [dying, going] = [now.0 - last.0, now.1 - last.1].map(|names| names / SAMPLE.as_secs());
-            let (second, late) = (began.elapsed().as_secs(), &status["seconds_late"]);
+            let second = began.elapsed().as_secs();
+            let late = &status["seconds_late"];
             println!(
                 "{second:>5} s: {waiting:>8} names wait, {late} s late; {dying:>6} die and {going:>6} go in a second"
             );
@@ -343,10 +356,14 @@ fn cpu_seconds(process: u32) -> [f64; 2] {
 fn a_collected_name_costs_about_twice_a_removed_one() {
     /// Changes are written to sled within seconds.
     const SETTLED: Duration = Duration::from_secs(8);
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let mut up = Up::start_to_collect_with(&folder.path().join("data"), GRACE, &[]);
-    let (ctl, client, cluster) = (up.ctl(), runtime.block_on(up.client()), up.process().id());
-    let (files, in_each) = (sized("EGGS_TEST_FILES", 500_000), sized("EGGS_TEST_FILES_IN_EACH", 40));
+    let ctl = up.ctl();
+    let client = runtime.block_on(up.client());
+    let cluster = up.process().id();
+    let files = sized("EGGS_TEST_FILES", 500_000);
+    let in_each = sized("EGGS_TEST_FILES_IN_EACH", 40);
     let names = files / in_each * (in_each + 1) + 1;
     ctl.ok("mkdir /d");
     set_policy(&up, "/d keep=1s");
@@ -369,7 +386,8 @@ fn a_collected_name_costs_about_twice_a_removed_one() {
             std::thread::sleep(Duration::from_secs(5));
         }
     });
-    let (seconds, ratio) = ((began.elapsed() - SETTLED).as_secs(), collected / (in_cluster + in_command));
+    let seconds = (began.elapsed() - SETTLED).as_secs();
+    let ratio = collected / (in_cluster + in_command);
     println!(
         "{names} names. `rm -r`: {in_cluster:.0} µs for each in the cluster, and {in_command:.0} µs in eggsctl"
     );

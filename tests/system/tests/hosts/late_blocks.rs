@@ -23,7 +23,8 @@ fn contents(n: usize) -> Vec<u8> {
 }
 
 async fn one_by_one(client: &Client, prefix: &str) -> Vec<Published> {
-    let (mut files, mut took) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut took = Vec::new();
     for n in 0..FILES {
         let began = Instant::now();
         let mut writer = client.create(format!("/{prefix}-{n}"), &CreateOptions::default()).await.unwrap();
@@ -54,7 +55,8 @@ async fn blocks(client: &Client, file: InodeId) -> Vec<pb::Block> {
 /// Reads the files, which must have no block on `away`. Returns how many of them had blocks placed twice: a shard numbers the blocks of a
 /// span in a row, and a block that is placed again gets a new number.
 async fn placed_twice(client: &Client, files: &[Published], away: &BTreeSet<u64>) -> usize {
-    let (mut reader, mut count) = (client.read_many(files.iter().map(|file| file.inode)), 0);
+    let mut reader = client.read_many(files.iter().map(|file| file.inode));
+    let mut count = 0;
     for (n, file) in files.iter().enumerate() {
         assert!(reader.next().await.unwrap().unwrap().contents.is_some_and(|read| read == contents(n)));
         let blocks = blocks(client, file.inode).await;
@@ -73,7 +75,8 @@ async fn disks_at(client: &Client, address: &str) -> BTreeSet<u64> {
 #[test]
 fn a_frozen_host_is_waited_for_once_and_gets_blocks_again_afterwards() {
     seed();
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
     let [writer, batcher] = [(); 2].map(|()| runtime.block_on(hosts.client()));
     let frozen = runtime.block_on(disks_at(&writer, &hosts.address(2, "blockd").to_string()));
@@ -100,7 +103,8 @@ fn a_frozen_host_is_waited_for_once_and_gets_blocks_again_afterwards() {
 #[test]
 fn a_client_that_never_reaches_a_host_tries_it_once() {
     seed();
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let daemons = Daemons::start(folder.path());
     // Connections to this port are made, and never answered.
     let deaf = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -70,7 +70,8 @@ fn is_taken(ctl: &Ctl, words: &str) {
 
 #[test]
 fn a_counter_under_a_lock_loses_nothing() {
-    let (folder, rounds) = (scratch(), rounds(3));
+    let folder = scratch();
+    let rounds = rounds(3);
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
     // The first ones race to make the file, and each saves the very file that it has locked.
@@ -147,9 +148,11 @@ fn holders_that_die_or_stand_still_lose_their_locks() {
 
 #[test]
 fn an_outage_ends_commands_and_costs_no_lock() {
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let mut hosts = Hosts::start(folder.path(), HostsConfig::new(3));
-    let (ctl, client) = (hosts.ctl(), runtime.block_on(hosts.client()));
+    let ctl = hosts.ctl();
+    let client = runtime.block_on(hosts.client());
     let patient = Holder::start(&ctl, "lock --ttl 10m /patient");
     let waiter = Holder::ask(&ctl, "lock --timeout 5m /patient");
     let watch = Process::spawn("watch", &mut ctl.command(["key", "watch", "/k"]));

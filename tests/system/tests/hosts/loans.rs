@@ -32,10 +32,12 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Cluster {
-        let (folder, runtime) = (scratch(), runtime());
+        let folder = scratch();
+        let runtime = runtime();
         let options = EAGER.split(' ').chain(["--disks", "8"]).collect::<Vec<_>>();
         let up = Up::start_to_collect_with(&folder.path().join("data"), 6, &options);
-        let (ctl, client) = (up.ctl().with_secret(up.data().join("secret")), runtime.block_on(up.client()));
+        let ctl = up.ctl().with_secret(up.data().join("secret"));
+        let client = runtime.block_on(up.client());
         runtime.block_on(until_upgraded(&client));
         ctl.ok("mkdir /a /b /c");
         let cluster = Cluster { up, ctl, client, runtime, files: BTreeMap::new(), folder };
@@ -65,7 +67,8 @@ impl Cluster {
 
     /// Publishes at `to` what `from` has, with other bytes at an offset. Zeros become a hole.
     fn change(&mut self, from: &str, to: &str, offset: usize, new: &[u8]) {
-        let (mut contents, end) = (self.files[from].clone(), offset + new.len());
+        let mut contents = self.files[from].clone();
+        let end = offset + new.len();
         contents[offset..end].copy_from_slice(new);
         self.runtime.block_on(async {
             let source = self.client.open(from).await.unwrap();
@@ -216,7 +219,8 @@ fn restripe_keeps_copies_shared_and_holes_empty() {
 
     cluster.put("/c/long", [bytes(30 * 4096, 3), vec![0; 1000 * 4096]].concat());
     ctl.ok("policy set /c span=4K:mirror2");
-    let (upkeep, long) = (Upkeep::new(&cluster.client), cluster.inode("/c/long"));
+    let upkeep = Upkeep::new(&cluster.client);
+    let long = cluster.inode("/c/long");
     let directory = cluster.runtime.block_on(cluster.client.directory("/c")).unwrap();
     let refused = cluster.runtime.block_on(upkeep.rewrite(long, &directory, 1029)).unwrap_err();
     assert_eq!(refused.refusal(), Some(Refusal::TooLarge), "before anything is written");

@@ -101,7 +101,8 @@ fn disks_end_as_full_as_what_is_kept_needs() {
     let keep = (run * 2 / 3).min(run - LATE * 5 / 3);
     let folder = scratch();
     let up = Up::start_to_collect_after(&folder.path().join("data"), keep.as_secs());
-    let (runtime, disks) = (runtime(), disks(&up));
+    let runtime = runtime();
+    let disks = disks(&up);
     let client = runtime.block_on(async {
         let client = up.client().await;
         until_upgraded(&client).await;
@@ -119,7 +120,8 @@ fn disks_end_as_full_as_what_is_kept_needs() {
         std::thread::sleep((run * save / saves).saturating_sub(began.elapsed()));
         runtime.block_on(month.save(save));
         if save % (saves / SAMPLES) == 0 {
-            let (room, kept) = (disks.iter().map(|disk| room(disk)).sum::<u64>(), month.kept(keep));
+            let room = disks.iter().map(|disk| room(disk)).sum::<u64>();
+            let kept = month.kept(keep);
             let seconds = began.elapsed().as_secs();
             println!("{seconds:>5} s: {:>5} MiB on the disks, {:>5} MiB are kept", room >> 20, kept >> 20);
             assert!(room <= most(&month) / 2 * 3 + ROOM_MORE, "after {seconds} s");

@@ -19,8 +19,8 @@ async fn names(client: &Client, path: String, at: Time) -> Vec<String> {
 
 /// Each thing is in one of the two directories at an instant, by listing and by name.
 async fn assert_once(client: &Client, base: &str, at: Time) {
-    let (left, right) =
-        (names(client, format!("{base}/left"), at).await, names(client, format!("{base}/right"), at).await);
+    let left = names(client, format!("{base}/left"), at).await;
+    let right = names(client, format!("{base}/right"), at).await;
     for thing in THINGS {
         let here = left.iter().chain(&right).filter(|name| *name == thing).count();
         assert_eq!(here, 1, "{thing} at {at:?}: left {left:?}, right {right:?}");
@@ -38,7 +38,8 @@ async fn assert_once(client: &Client, base: &str, at: Time) {
 async fn move_to_and_fro(client: Client, base: &'static str, thing: &'static str) {
     for n in 0..MOVES {
         let (from, to) = if n % 2 == 0 { ("left", "right") } else { ("right", "left") };
-        let (old, new) = (format!("{base}/{from}/{thing}"), format!("{base}/{to}/{thing}"));
+        let old = format!("{base}/{from}/{thing}");
+        let new = format!("{base}/{to}/{thing}");
         client.rename(&old, &new, Replace::Refuse).await.unwrap();
         // It is there for who moved it, and no more where it was.
         assert!(client.stat(&new).await.is_ok(), "{new} after the move");
@@ -76,9 +77,12 @@ fn moves_are_whole(base: &'static str) {
             }
         }
         let began = client.now();
-        let (done, looks) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let done = Arc::new(AtomicBool::new(false));
+        let looks = Arc::new(AtomicUsize::new(0));
         let look = {
-            let (client, done, looks) = (client.clone(), Arc::clone(&done), Arc::clone(&looks));
+            let client = client.clone();
+            let done = Arc::clone(&done);
+            let looks = Arc::clone(&looks);
             tokio::spawn(async move {
                 while !done.load(Ordering::Relaxed) {
                     let now = client.now();

@@ -17,7 +17,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 #[test]
 fn many_bulk_writers_all_succeed_beside_a_reader_and_a_small_writer() {
     let calls = (sized("EGGS_TEST_FILES", 0) / WRITERS / FILES_IN_CALL).max(1);
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let up = Up::start_with(&folder.path().join("data"), &["--replicas", "3"]);
     up.ctl().ok("mkdir -p --spread /bulk");
     runtime.block_on(async {

@@ -99,7 +99,8 @@ async fn work(client: &Client, round: u64) {
     }
     for n in 0..10 {
         let number = round * 1000 + n;
-        let (from, across) = (format!("{top}/a/f-{number}"), format!("{top}/b/g-{number}"));
+        let from = format!("{top}/a/f-{number}");
+        let across = format!("{top}/b/g-{number}");
         client.rename(&from, &across, Replace::Refuse).await.unwrap();
         client.unlink(format!("{top}/a/f-{}", number + 10)).await.unwrap();
         let within = format!("{top}/a/renamed-{}", number + 20);
@@ -163,7 +164,8 @@ async fn settled(client: &Client) {
     let mut last = Vec::new();
     loop {
         eggs_tests::until_propagated(client).await;
-        let (transactions, hashes) = (client.transactions().await.unwrap(), hashes(client).await);
+        let transactions = client.transactions().await.unwrap();
+        let hashes = hashes(client).await;
         if transactions.is_empty() && hashes == last {
             return;
         }

@@ -27,7 +27,8 @@ fn copy_without_loan(hosts: &Hosts) {
         until_upgraded(&client).await;
         hosts.ctl().run_with(["put", "-", "/lender"], &bytes(2_000_000, 2)).ok();
         hosts.ctl().ok("cp /lender /a/b/copy");
-        let (lender, copy) = (client.resolve("/lender").await, client.resolve("/a/b/copy").await);
+        let lender = client.resolve("/lender").await;
+        let copy = client.resolve("/a/b/copy").await;
         lose_loan(&client, lender.unwrap(), copy.unwrap()).await;
     });
 }

@@ -174,7 +174,10 @@ fn metrics() -> String {
                 Kind::Histogram => "histogram",
             };
             let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
-            let (name, unit, labels, meaning) = (metric.name, metric.unit, labels.join(", "), metric.meaning);
+            let name = metric.name;
+            let unit = metric.unit;
+            let labels = labels.join(", ");
+            let meaning = metric.meaning;
             let _ = writeln!(text, "| `{name}` | {kind} | {unit} | {labels} | {meaning} |");
         }
     }
@@ -246,7 +249,8 @@ fn exported() -> BTreeSet<String> {
 #[test]
 fn every_metric_has_a_description() {
     let described = SECTIONS.iter().flat_map(|section| section.metrics).map(|metric| metric.name.to_owned());
-    let (described, exported) = (described.collect::<BTreeSet<_>>(), exported());
+    let described = described.collect::<BTreeSet<_>>();
+    let exported = exported();
     let missing: Vec<_> = exported.difference(&described).collect();
     let unused: Vec<_> = described.difference(&exported).collect();
     assert!(

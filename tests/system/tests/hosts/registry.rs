@@ -47,7 +47,8 @@ async fn as_a_mount(client: Client, number: u32, after: Duration) {
 /// RG-32. `EGGS_TEST_CLIENTS` and `EGGS_TEST_SECONDS` make it larger.
 #[test]
 fn many_clients_of_a_busy_cluster_cost_few_maps() {
-    let (count, seconds) = (sized("EGGS_TEST_CLIENTS", 100), sized("EGGS_TEST_SECONDS", 10));
+    let count = sized("EGGS_TEST_CLIENTS", 100);
+    let seconds = sized("EGGS_TEST_SECONDS", 10);
     eggs_daemon::descriptors::raise_limit();
     let folder = scratch();
     // Then the maps are those of the clients, and of two daemons.
@@ -70,7 +71,8 @@ fn many_clients_of_a_busy_cluster_cost_few_maps() {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         let whole = writer.cluster_map().await.unwrap().encoded_len() as f64;
-        let (began, before) = (std::time::Instant::now(), figures());
+        let began = std::time::Instant::now();
+        let before = figures();
         let mut written = 0;
         while began.elapsed().as_secs() < seconds.into() || figures()[0] - before[0] < count.into() {
             assert!(mounts.try_join_next().is_none(), "a client has failed");
@@ -81,7 +83,8 @@ fn many_clients_of_a_busy_cluster_cost_few_maps() {
             written += 1;
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        let (after, took) = (figures(), began.elapsed().as_secs_f64());
+        let after = figures();
+        let took = began.elapsed().as_secs_f64();
         let [requests, builds, sent, cpu] = std::array::from_fn(|n| after[n] - before[n]);
         println!(
             "{count} clients for {took:.0} s: {requests} requests for the map, {builds} builds, {sent} bytes \
@@ -98,12 +101,14 @@ fn many_clients_of_a_busy_cluster_cost_few_maps() {
 /// sets the flag.
 fn losing_port(to: SocketAddr, mark: &'static [u8]) -> (SocketAddr, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, has_lost) = (listener.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
+    let address = listener.local_addr().unwrap();
+    let has_lost = Arc::new(AtomicBool::new(false));
     let lost = Arc::clone(&has_lost);
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let Ok(mut server) = TcpStream::connect(to) else { return };
-            let (mut requests, mut onwards) = (client.try_clone().unwrap(), server.try_clone().unwrap());
+            let mut requests = client.try_clone().unwrap();
+            let mut onwards = server.try_clone().unwrap();
             std::thread::spawn(move || std::io::copy(&mut requests, &mut onwards));
             let lost = Arc::clone(&lost);
             std::thread::spawn(move || {
@@ -164,7 +169,8 @@ fn a_lost_disk_keeps_its_used_space_and_says_when_its_repair_begins() {
         (places >= 3 && bytes_of_blocks(&disks) >= 1_500_000).then_some(disks)
     });
     let disk = disks.iter().find(|disk| disk.blocks != 0 && disk.backup_bytes == 0).unwrap();
-    let (host, path) = (&disk.host, &disk.path);
+    let host = &disk.host;
+    let path = &disk.path;
     up.stop();
     remove_folder(path);
 

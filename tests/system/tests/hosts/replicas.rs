@@ -256,7 +256,8 @@ fn without_a_majority_requests_fail_in_time_and_say_why() {
     // One who knows the cluster, and one who comes to it now.
     let runtime = runtime();
     // A request that ignored its timeout would wait for the usual one.
-    let (timeout, usual) = (Duration::from_secs(3), eggs_client::DEFAULT_TIMEOUT);
+    let timeout = Duration::from_secs(3);
+    let usual = eggs_client::DEFAULT_TIMEOUT;
     let options = Options { shuckle: hosts.shuckles(), timeout, ..Options::default() };
     let client = runtime.block_on(Client::connect(options)).unwrap();
     hosts.kill_host(1);

@@ -240,7 +240,8 @@ fn a_cp_goes_on_where_it_was_killed_or_told_to_end() {
     let cp = world.run("cp -p /big /copy").code(0);
     assert!(resumed_at(&cp) >= 16.0, "{}", cp.stderr);
     world.assert_is("/copy", &contents);
-    let (source, copy) = (world.metadata("/big"), world.metadata("/copy"));
+    let source = world.metadata("/big");
+    let copy = world.metadata("/copy");
     assert_eq!((copy.mtime, copy.atime, copy.mode), (source.mtime, source.atime, source.mode));
     assert_eq!((world.in_writing().len(), world.notes()), (0, 0), "nothing is left to go on with");
 
@@ -265,7 +266,8 @@ fn a_cp_goes_on_where_it_was_killed_or_told_to_end() {
 #[test]
 fn a_cp_begins_again_when_it_is_of_another_file_or_with_other_attributes() {
     let world = World::without_sharing();
-    let (old, new) = (large(11), large(12));
+    let old = large(11);
+    let new = large(12);
     fs::write(world.path("big"), &old).unwrap();
     world.run("put big /big").ok();
     world.assert_is("/big", &old);

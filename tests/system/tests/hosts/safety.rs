@@ -95,7 +95,8 @@ fn the_next_host_may_stop_when_status_has_waited() {
     (0..20).for_each(|n| fs::write(source.join(n.to_string()), bytes(200 << 10, n)).unwrap());
     let mut hosts = Hosts::start(&folder.path().join("cluster"), HostsConfig::new(3));
     let ctl = hosts.ctl().in_folder(folder.path());
-    let (files, idle) = (sized("EGGS_TEST_FILES", TREE), sized("EGGS_TEST_SECONDS", 3));
+    let files = sized("EGGS_TEST_FILES", TREE);
+    let idle = sized("EGGS_TEST_SECONDS", 3);
     store(&ctl, folder.path(), files);
     let mut first = janitor(&hosts);
     wait(&ctl);
@@ -141,7 +142,8 @@ fn the_next_host_may_stop_when_status_has_waited() {
     // This file stays open, and its writer pauses after three spans.
     ctl.ok("mkdir /open");
     ctl.ok("policy set /open span=64K:4+2");
-    let (runtime, contents) = (runtime(), bytes((192 << 10) + 1, 20));
+    let runtime = runtime();
+    let contents = bytes((192 << 10) + 1, 20);
     let client = runtime.block_on(hosts.client());
     let mut open = runtime.block_on(client.create("/open/file", &CreateOptions::default())).unwrap();
     runtime.block_on(open.write(&contents)).unwrap();
@@ -185,7 +187,8 @@ fn a_host_may_be_removed_once_it_is_drained_with_its_disks() {
 
 #[test]
 fn a_backup_on_another_device_is_the_way_back() {
-    let (folder, memory) = (scratch(), tempfile::tempdir_in("/dev/shm").unwrap());
+    let folder = scratch();
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
     let disks = ["a", "b", "c"].map(|name| format!("--disk={}/{name}", memory.path().display()));
     let up = Up::start_with(&folder.path().join("data"), &disks.each_ref().map(String::as_str));
     let ctl = up.ctl();

@@ -8,7 +8,8 @@ use eggs_tests::{Ctl, Process, TOO_LONG, Up, program, reserve_port, run, scratch
 fn the_audit_log_is_kept_at_every_level() {
     for level in ["warning", "off", "eggs_shard=debug"] {
         let folder = scratch();
-        let (config, address) = (folder.path().join("shuckle.toml"), reserve_port());
+        let config = folder.path().join("shuckle.toml");
+        let address = reserve_port();
         fs::write(&config, format!("log = \"{level}\"\nclosed = true\nlisten = \"{address}\"\n")).unwrap();
         let mut command = program("eggs-shuckle");
         command.arg("--config").arg(&config).arg("--data").arg(folder.path().join("data"));
@@ -42,7 +43,8 @@ fn up_reads_its_filter_as_the_services_do() {
 
 #[test]
 fn what_cannot_be_meant_is_refused_before_a_folder_is_made() {
-    let (folder, settings) = (scratch(), scratch());
+    let folder = scratch();
+    let settings = scratch();
     let config = settings.path().join("settings.toml");
     for (name, setting, words) in [
         ("eggs-blockd", r#"disk = "a:HDD, b:HDD""#, "looks like a list"),

@@ -152,7 +152,8 @@ fn blocks(stat: &Value) -> impl Iterator<Item = &Value> {
 /// No janitor has done more than 1.6 times an equal part, nor less than 0.4 times. With 100 files for each, that is six standard
 /// deviations.
 fn assert_shared(what: &str, bytes: &[u64]) {
-    let (all, count) = (bytes.iter().sum::<u64>(), bytes.len() as u64);
+    let all = bytes.iter().sum::<u64>();
+    let count = bytes.len() as u64;
     let most = bytes.iter().max().unwrap();
     println!("{count} janitors {what} {all} bytes: {bytes:?}; at most {} % through one", most * 100 / all);
     assert!(bytes.iter().all(|bytes| (4 * all..=16 * all).contains(&(10 * count * bytes))), "{bytes:?}");
@@ -201,7 +202,8 @@ fn each_janitor_scrubs_its_share() {
 /// Needs root: disks differ in fullness only on file systems of their own.
 #[test]
 fn all_janitors_move_blocks_to_a_new_empty_host() {
-    let (folder, files) = (scratch(), 180);
+    let folder = scratch();
+    let files = 180;
     let mount = |host: &&str| SlowDisk::mount(&folder.path().join("cluster").join(host), 1 << 30);
     let mounts = HOSTS[..4].iter().map(mount).collect();
     let mut cluster = Cluster::start_in(folder, mounts, 3, files, FILE_BYTES);

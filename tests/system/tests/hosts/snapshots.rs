@@ -16,7 +16,8 @@ fn snapshot_survives_a_move(release: &str) {
     let old = old_programs(release);
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, old_ctl) = (up.ctl(), up.ctl().with_programs(old));
+    let ctl = up.ctl();
+    let old_ctl = up.ctl().with_programs(old);
     old_ctl.ok("mkdir -p /p/u");
     old_ctl.run_with(["put", "-", "/p/u/f"], b"then").ok();
     let at = old_ctl.ok("snapshot create --json s /p/u").json()["at_ns"].clone();

@@ -13,7 +13,9 @@ const NEW_HOSTS: [&str; 4] = ["blockd-c", "blockd-d", "blockd-e", "blockd-f"];
 
 /// Of files, what `stat` says: spans that are under-spread, all that have blocks, and their blocks.
 fn counted(ctl: &Ctl, files: &[String]) -> (u64, u64, u64) {
-    let (mut under_spread, mut spans, mut blocks) = (0, 0, 0);
+    let mut under_spread = 0;
+    let mut spans = 0;
+    let mut blocks = 0;
     for file in files {
         for span in ctl.ok(&format!("stat --json /data/{file}")).json()["spans"].as_array().unwrap() {
             let Some(of_span) = span["blocks"].as_array().filter(|blocks| !blocks.is_empty()) else {
@@ -108,7 +110,8 @@ fn what_was_written_while_a_host_was_away_is_spread_when_it_is_back() {
     let ctl = daemons.ctl().with_secret(daemons.secret());
     NEW_HOSTS.into_iter().for_each(|host| daemons.launch(host));
     ctl.ok("mkdir /data");
-    let (files, contents) = (["file".to_owned()], bytes(1 << 20, 1));
+    let files = ["file".to_owned()];
+    let contents = bytes(1 << 20, 1);
     let put = || {
         ctl.run_with(["put", "-", "/data/file"], &contents).ok();
         counted(&ctl, &files).0

@@ -86,7 +86,8 @@ fn healthy_and_useful(ctl: &Ctl) {
 #[test]
 fn units_with_the_settings_of_their_files_make_a_cluster_in_any_order() {
     let network = Network::new(3);
-    let (folder, names) = (scratch(), ["eggs1", "eggs2", "eggs3"]);
+    let folder = scratch();
+    let names = ["eggs1", "eggs2", "eggs3"];
     let mut running = Vec::new();
     for name in DAEMONS {
         let unit = Unit::read(name);

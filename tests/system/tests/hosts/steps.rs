@@ -34,7 +34,8 @@ fn transactions_that_share_calls_get_their_own_answers() {
         let client = up.client().await;
         let mut all = JoinSet::new();
         for n in 0..AT_ONCE {
-            let (client, path) = (client.clone(), format!("/{}", name(n)));
+            let client = client.clone();
+            let path = format!("/{}", name(n));
             all.spawn(async move { (n, client.mkdir(&path, None).await) });
         }
         for (n, made) in all.join_all().await {

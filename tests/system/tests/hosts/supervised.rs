@@ -24,7 +24,8 @@ struct Supervisor(Arc<AtomicUsize>);
 impl Supervisor {
     /// Starts a program with a watchdog of a fifth of a second.
     fn spawn(socket: &Path, command: &mut Command) -> (Supervisor, Process) {
-        let (listener, fed) = (UnixDatagram::bind(socket).unwrap(), Arc::new(AtomicUsize::new(0)));
+        let listener = UnixDatagram::bind(socket).unwrap();
+        let fed = Arc::new(AtomicUsize::new(0));
         let supervisor = Supervisor(Arc::clone(&fed));
         std::thread::spawn(move || {
             let mut said = [0; 64];
@@ -88,7 +89,8 @@ fn a_hung_consensus_thread_starves_the_watchdog() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     daemons.stop("shard");
-    let (data, moved) = (daemons.data("shard"), folder.path().join("moved"));
+    let data = daemons.data("shard");
+    let moved = folder.path().join("moved");
     std::fs::rename(&data, &moved).unwrap();
     let mut disk = SlowDisk::mount(&data, 1 << 30);
     run(Command::new("cp").arg("-aT").arg(&moved).arg(&data), b"", TOO_LONG).ok();

@@ -114,7 +114,8 @@ fn code(process: &mut Process) -> Option<i32> {
 
 #[test]
 fn a_command_that_is_told_to_end_leaves_nothing_in_writing() {
-    let (cluster, runtime) = (Cluster::start(&[]), runtime());
+    let cluster = Cluster::start(&[]);
+    let runtime = runtime();
     let client = runtime.block_on(cluster.client());
     for (signal, expected) in [(Signal::TERM, 143), (Signal::INT, 130)] {
         let (path, mut pipe) = cluster.pipe(&format!("pipe-{expected}"));
@@ -130,9 +131,11 @@ fn a_command_that_is_told_to_end_leaves_nothing_in_writing() {
 
 #[test]
 fn a_tree_that_is_told_to_end_leaves_nothing_in_writing() {
-    let (cluster, runtime) = (Cluster::start(&[]), runtime());
+    let cluster = Cluster::start(&[]);
+    let runtime = runtime();
     let client = runtime.block_on(cluster.client());
-    let (tree, contents) = (cluster.folder.path().join("tree"), cluster.folder.path().join("contents"));
+    let tree = cluster.folder.path().join("tree");
+    let contents = cluster.folder.path().join("contents");
     fs::write(&contents, bytes(32 << 20, 1)).unwrap();
     for directory in 0..4 {
         fs::create_dir_all(tree.join(directory.to_string())).unwrap();
@@ -154,7 +157,8 @@ fn a_tree_that_is_told_to_end_leaves_nothing_in_writing() {
 #[test]
 #[ignore = "takes a quarter of an hour"]
 fn a_silent_writer_is_kept() {
-    let (cluster, runtime) = (Cluster::start(&[]), runtime());
+    let cluster = Cluster::start(&[]);
+    let runtime = runtime();
     let client = runtime.block_on(cluster.client());
     let mut silent = runtime.block_on(client.create("/silent", &CreateOptions::default())).unwrap();
     runtime.block_on(silent.write(&bytes(3 << 20 | 1, 1))).unwrap();
@@ -171,7 +175,8 @@ fn a_silent_writer_is_kept() {
 
 /// The blocks of files in writing on a disk.
 async fn blocks_of_writers(client: &Client, service: u64) -> u32 {
-    let (mut blocks, upkeep) = (0, Upkeep::new(client));
+    let mut blocks = 0;
+    let upkeep = Upkeep::new(client);
     for shard in ShardId::all() {
         let page = upkeep.files_of_service(shard, service, InodeId::NULL, 0).await.unwrap();
         blocks +=
@@ -189,7 +194,8 @@ fn service_of(up: &Up, disk: &Path) -> u64 {
 
 #[test]
 fn a_disk_is_emptied_without_waiting_for_writers() {
-    let (cluster, runtime) = (Cluster::start(&["--garbage-interval", "1s"]), runtime());
+    let cluster = Cluster::start(&["--garbage-interval", "1s"]);
+    let runtime = runtime();
     let client = runtime.block_on(cluster.client());
     let contents = bytes((4 << 20) + 77_777, 5);
     // One lives, and says nothing for as long as it takes.

@@ -25,7 +25,8 @@ fn store_over_s3(node: &Node, host: &Container, gateway: &str) {
     exec("eggsctl mkdir /bucket");
     let key: serde_json::Value =
         serde_json::from_slice(&exec("eggsctl s3 key add ann --role writer --json")).unwrap();
-    let (id, secret) = (text(&key["access_key_id"]), text(&key["secret_access_key"]));
+    let id = text(&key["access_key_id"]);
+    let secret = text(&key["secret_access_key"]);
     exec(&format!(
         "curl --fail --aws-sigv4 aws:amz:us-east-1:s3 --user {id}:{secret} --header x-amz-content-sha256:UNSIGNED-PAYLOAD \
          --upload-file /etc/hosts {gateway}/bucket/hosts"

@@ -90,7 +90,8 @@ fn times(root: &Path) -> Vec<(std::path::PathBuf, i64, i64)> {
 #[test]
 fn a_home_comes_back_as_it_was() {
     let folder = scratch();
-    let (there, back) = (folder.path().join("home"), folder.path().join("back"));
+    let there = folder.path().join("home");
+    let back = folder.path().join("back");
     home(&there);
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -104,7 +105,8 @@ fn a_home_comes_back_as_it_was() {
 
     // Who is not root gets files of their own, and no program that would run as them by mistake.
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
-    let (theirs, program) = (folder.path().join("theirs"), folder.path().join("eggsctl"));
+    let theirs = folder.path().join("theirs");
+    let program = folder.path().join("eggsctl");
     fs::create_dir(&theirs).unwrap();
     chown(&theirs, Some(SOMEBODY), Some(SOMEBODY)).unwrap();
     fs::copy(binary("eggsctl"), &program).unwrap();
@@ -122,8 +124,8 @@ fn a_home_comes_back_as_it_was() {
     let files = files_below(&back);
     assert_eq!(files.len(), files_below(&there).len());
     for path in files {
-        let (found, source) =
-            (path.symlink_metadata().unwrap(), there.join(path.strip_prefix(&back).unwrap()));
+        let found = path.symlink_metadata().unwrap();
+        let source = there.join(path.strip_prefix(&back).unwrap());
         assert_eq!((found.uid(), found.mode() & 0o6000), (SOMEBODY, 0), "{}", path.display());
         assert!(
             !found.is_file() || fs::read(&path).unwrap() == fs::read(source).unwrap(),
@@ -145,7 +147,8 @@ fn devices_are_kept() {
     ctl.run_with(["put", "-", "/d/file"], b"x").ok();
     runtime().block_on(async {
         let directory = up.client().await.directory("/d").await.unwrap();
-        let (special, device) = (SpecialFile::CharacterDevice, Device(0x0103));
+        let special = SpecialFile::CharacterDevice;
+        let device = Device(0x0103);
         directory.mknod("null", special, device, &CreateOptions::default()).await.unwrap();
     });
     ctl.ok("cp -r /d /copy");
@@ -177,7 +180,8 @@ fn devices_are_kept() {
 
 /// `/d` has a device.
 fn others_go_without_devices(ctl: &Ctl, user: &OtherUser) {
-    let (theirs, back) = (ctl.run_by(user), user.home().join("back"));
+    let theirs = ctl.run_by(user);
+    let back = user.home().join("back");
     let _ = theirs.run(["login", &ctl.add_user("ann", "reader")]).code(0);
     let said = ["back/null", "only root can make a character device"];
     theirs.run(["get", "-r", "/d", "back"]).code(0).says(&said);

@@ -49,7 +49,8 @@ impl Cluster {
     }
 
     fn load(&self) -> Load {
-        let (shuckle, root) = (self.hosts.shuckles(), "/load".to_owned());
+        let shuckle = self.hosts.shuckles();
+        let root = "/load".to_owned();
         let load = Load::start(&self.runtime, &LoadOptions { shuckle, clients: CLIENTS, root, login: None });
         self.hosts.on_client(|| self.hosts.ctl().run_with(["put", "-", "/before"], &contents()).ok());
         load
@@ -88,8 +89,11 @@ impl Cluster {
         meanwhile: impl FnOnce() + Send,
     ) {
         let seconds = std::env::var("EGGS_TEST_SECONDS").map_or(0, |text| text.parse().expect("a number"));
-        let (name, passed, files) = (format!("{loss:?}"), self.passed_on(), AtomicU64::new(0));
-        let (ctl, count) = (self.hosts.ctl(), || files.load(Ordering::Relaxed));
+        let name = format!("{loss:?}");
+        let passed = self.passed_on();
+        let files = AtomicU64::new(0);
+        let ctl = self.hosts.ctl();
+        let count = || files.load(Ordering::Relaxed);
         let lasts = || {
             until("a file", TOO_LONG, || (count() > 0).then_some(()));
             let begun = Instant::now();
@@ -98,7 +102,8 @@ impl Cluster {
             self.at(from, || commands_work(&ctl, &name));
             meanwhile();
             std::thread::sleep(Duration::from_secs(seconds).saturating_sub(begun.elapsed()));
-            let (answered, written) = (load.acknowledged() + 4 * CLIENTS as u64, count());
+            let answered = load.acknowledged() + 4 * CLIENTS as u64;
+            let written = count();
             until("answers", TOO_LONG, || {
                 (load.acknowledged() > answered && count() > written).then_some(())
             });
@@ -138,7 +143,8 @@ impl Cluster {
 
     fn finish(&self, load: Load) {
         until("no request is passed on any more", TOO_LONG, || {
-            let (passed, answered) = (self.passed_on(), load.acknowledged());
+            let passed = self.passed_on();
+            let answered = load.acknowledged();
             until("answers", TOO_LONG, || (load.acknowledged() > answered + 100).then_some(()));
             (self.passed_on() == passed).then_some(())
         });
@@ -163,7 +169,8 @@ fn contents() -> Vec<u8> {
 fn commands_work(ctl: &Ctl, name: &str) {
     let directories: Vec<String> = (0..DIRECTORIES).map(|number| format!("/{name}-{number}")).collect();
     ctl.ok(&format!("mkdir {}", directories.join(" ")));
-    let (from, to) = (format!("{}/file", directories[0]), format!("{}/file", directories[1]));
+    let from = format!("{}/file", directories[0]);
+    let to = format!("{}/file", directories[1]);
     ctl.run_with(["put", "-", &from], &contents()).ok();
     ctl.ok(&format!("mv {from} {to}"));
     assert!(ctl.ok(&format!("cat {to} /before")).stdout == contents().repeat(2));
@@ -215,7 +222,8 @@ fn hosts_are_cut(loss: Loss) {
     seed();
     let folder = scratch();
     let cluster = Cluster::new(folder.path(), false);
-    let (hosts, load) = (&cluster.hosts, cluster.load());
+    let hosts = &cluster.hosts;
+    let load = cluster.load();
     let to = cluster.leader(GroupId::SHUCKLE);
     // The coordinator is on one of the two, so some of its steps go to shards on the other.
     let from = Some(cluster.leader(GroupId::CROSSDIR)).filter(|&host| host != to).unwrap_or((to + 1) % HOSTS);
@@ -233,7 +241,8 @@ fn hosts_are_cut(loss: Loss) {
 
 /// A cut is named only when it has lasted for longer than a host may be silent.
 fn the_cut_is_named(hosts: &Hosts, from: usize, to: usize) {
-    let (ctl, words) = (hosts.ctl(), format!("{} does not reach {}", hosts.name(from), hosts.name(to)));
+    let ctl = hosts.ctl();
+    let words = format!("{} does not reach {}", hosts.name(from), hosts.name(to));
     let names_only_the_cut = |said: &String| {
         said.contains(&words)
             && !["no live leader", "unreachable", " down: ", "start ", "any 1 host"]
@@ -256,7 +265,8 @@ fn a_request_that_is_passed_on_has_the_role_of_its_caller() {
     let folder = scratch();
     let mut cluster = Cluster::new(folder.path(), true);
     let leader = cluster.leader(GroupId::SHUCKLE);
-    let (near, network) = ((leader + 1) % HOSTS, Arc::clone(&cluster.network));
+    let near = (leader + 1) % HOSTS;
+    let network = Arc::clone(&cluster.network);
     let hosts = &mut cluster.hosts;
     let login = |name: &str, login: &str| {
         let file = folder.path().join(name);
@@ -266,8 +276,10 @@ fn a_request_that_is_passed_on_has_the_role_of_its_caller() {
     let ada = Ctl::new(hosts.shuckles().join(",")).with_login(hosts.login());
     network.separate(None, leader, Loss::Refused);
     network.on_client(|| {
-        let (rita, walt) = (ada.add_user("rita", "reader"), ada.add_user("walt", "writer"));
-        let (rita, walt) = (login("rita", &rita), login("walt", &walt));
+        let rita = ada.add_user("rita", "reader");
+        let walt = ada.add_user("walt", "writer");
+        let rita = login("rita", &rita);
+        let walt = login("walt", &walt);
         walt.ok("mkdir /a /b /c /d");
         assert_eq!(rita.names("/").len(), 4);
         rita.refused("mkdir /e", &["rita is a reader"]);
@@ -293,7 +305,8 @@ fn a_request_that_is_passed_on_has_the_role_of_its_caller() {
 async fn remove_user_through(address: &str, name: &str) -> u64 {
     let channel = eggs_daemon::channel::connect(address, None).expect("an address");
     let hello = eggs_daemon::registry::greet(address, channel.clone()).await.expect("a greeting");
-    let (version, cluster_id) = (hello.version, hello.cluster_id);
+    let version = hello.version;
+    let cluster_id = hello.cluster_id;
     let header = Some(pb::RequestHeader { version, cluster_id, pass_on: true, ..Default::default() });
     let op = Some(pb::registry_request::Op::RemoveUser(pb::RemoveUser { name: name.to_owned() }));
     let reply = RegistryServiceClient::new(channel).call(pb::RegistryRequest { header, op }).await;

@@ -114,7 +114,8 @@ fn take_away(ctl: &Ctl, drives: &[Drive]) -> Vec<Drive> {
 #[test]
 fn old_files_follow_from_one_drive_to_four_and_back_to_three() {
     let folder = scratch();
-    let (data, mut files) = (folder.path().join("data"), Files::default());
+    let data = folder.path().join("data");
+    let mut files = Files::default();
     let drives = ["a", "b", "c", "e"].map(|name| Drive::mount(folder.path().join(name), 1024));
     let (mut up, ctl) = start(&data, &[drives[0].flag("0")]);
     up.process().wait_for("a word on it", TOO_LONG, |line| line.contains("one copy").then_some(()));
@@ -174,10 +175,12 @@ fn old_files_follow_from_one_drive_to_four_and_back_to_three() {
 
 /// Joins two hosts of one drive each, and reads everything without the first host.
 fn grow_and_lose_the_first(up: Up, drives: &[Drive], files: &mut Files) {
-    let (folder, data) = (scratch(), up.data().to_owned());
+    let folder = scratch();
+    let data = up.data().to_owned();
     let addresses = [0, 1].map(|_| reserve_port());
     let _hosts = [0, 1].map(|number| {
-        let (name, mut host) = (format!("other{number}"), program("eggs-host"));
+        let name = format!("other{number}");
+        let mut host = program("eggs-host");
         host.args(["--host", &name, "--listen", &addresses[number].to_string(), &drives[number].flag("0")]);
         host.arg("--data").arg(folder.path().join(&name)).arg("--secret-file").arg(data.join("secret"));
         Process::spawn(&name, host.arg(format!("--peers={},{}", up.address(), addresses[number])))
@@ -203,7 +206,8 @@ fn grow_and_lose_the_first(up: Up, drives: &[Drive], files: &mut Files) {
 #[test]
 fn an_up_grows_into_three_hosts_and_again_after_a_restore() {
     let folder = scratch();
-    let (data, mut files) = (folder.path().join("data"), Files::default());
+    let data = folder.path().join("data");
+    let mut files = Files::default();
     let drives = ["a", "b", "c", "e", "f", "g"].map(|name| Drive::mount(folder.path().join(name), 1024));
     let (own, others) = drives.split_at(4);
     let (up, ctl) = start(&data, &own.iter().map(|drive| drive.flag("0")).collect::<Vec<_>>());
@@ -233,7 +237,8 @@ fn unequal_drives_take_what_df_has_promised_and_then_are_full() {
 
     let contents = bytes(MIB as usize, 1);
     let stored = runtime().block_on(async {
-        let (client, mut stored) = (up.client().await, 0);
+        let client = up.client().await;
+        let mut stored = 0;
         loop {
             match client.put(format!("/{stored}"), &mut &contents[..], &Default::default(), &mut |_| {}).await
             {

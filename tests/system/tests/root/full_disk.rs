@@ -69,7 +69,8 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     tree(folder.path());
     let data = folder.path().join("data");
     Up::start_with(&data, &["--replicas", "3"]).stop();
-    let (shard, moved) = (data.join("host-2/shard"), data.join("host-2/moved"));
+    let shard = data.join("host-2/shard");
+    let moved = data.join("host-2/moved");
     fs::rename(&shard, &moved).unwrap();
     let _disk = SlowDisk::mount(&shard, DISK_BYTES);
     for entry in fs::read_dir(&moved).unwrap() {
@@ -96,7 +97,8 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     });
     purge_all(&ctl);
     until("room, and all three hosts", TOO_LONG, || {
-        let (put, status) = (ctl.run(["put", "-r", "tree", "/again"]), ctl.run(["status", "--check"]));
+        let put = ctl.run(["put", "-r", "tree", "/again"]);
+        let status = ctl.run(["status", "--check"]);
         // Seen if the test fails.
         eprintln!("{}{}", put.stderr, status.text());
         (put.code == Some(0) && status.code == Some(0)).then_some(())
@@ -107,7 +109,8 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
 /// Adds trees until the cluster has refused them for a while, or `most` are there. Returns their number. With fewer than `least` it
 /// tries for longer, because a store may still be freeing the space of the last purge.
 fn fill(ctl: &Ctl, round: u32, least: u64, most: u64) -> u64 {
-    let (mut trees, mut accepted_at) = (0, Instant::now());
+    let mut trees = 0;
+    let mut accepted_at = Instant::now();
     for attempt in 0.. {
         if trees == most || accepted_at.elapsed() > if trees < least { TOO_LONG } else { REFUSING } {
             break;
@@ -133,11 +136,12 @@ fn fill(ctl: &Ctl, round: u32, least: u64, most: u64) -> u64 {
 fn fill_and_purge(is_shared: bool) {
     let folder = scratch();
     tree(folder.path());
-    let (at, room) =
-        (folder.path().join("disk"), sized("EGGS_TEST_ROOM_MIB", if is_shared { 400 } else { 280 }) << 20);
+    let at = folder.path().join("disk");
+    let room = sized("EGGS_TEST_ROOM_MIB", if is_shared { 400 } else { 280 }) << 20;
     let disk = SlowDisk::mount(&at, sized("EGGS_TEST_MIB", 1024) << 20);
     disk.fill("stays", room);
-    let (data, room) = (at.join("data"), disk.free());
+    let data = at.join("data");
+    let room = disk.free();
     let mut up = Up::start(&data);
     let restart = |up: Up| {
         up.kill();
@@ -147,9 +151,11 @@ fn fill_and_purge(is_shared: bool) {
     // State, snapshots and three backups each take about the bytes of a tree. One copy of the trees is less than the 72 MiB that a store wants
     // free, so the backups must make room, too.
     let most = if is_shared { room / 2 / (4 * FILES * FILE_BYTES as u64) } else { u64::MAX };
-    let (mut fitted, mut random) = (Vec::new(), ChaCha8Rng::seed_from_u64(seed()));
+    let mut fitted = Vec::new();
+    let mut random = ChaCha8Rng::seed_from_u64(seed());
     for round in 0..rounds(2) {
-        let (began, kills) = (Instant::now(), round % 2 == 1);
+        let began = Instant::now();
+        let kills = round % 2 == 1;
         until("room for a directory", TOO_LONG, || {
             (ctl(&up).run(["mkdir", "--spread", &format!("/{round}")]).code == Some(0)).then_some(())
         });
@@ -173,7 +179,8 @@ fn fill_and_purge(is_shared: bool) {
                 None
             })
         });
-        let (filled, free) = (began.elapsed(), disk.free());
+        let filled = began.elapsed();
+        let free = disk.free();
         assert_eq!(ctl(&up).run(["cat", &format!("/{round}/0/7")]).ok().stdout, bytes(FILE_BYTES, 7));
         purge_all(&ctl(&up));
         let purged = began.elapsed();

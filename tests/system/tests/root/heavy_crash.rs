@@ -127,7 +127,8 @@ fn three_replicas_lose_nothing_in_a_power_cut() {
 fn a_start_after_a_kill_reads_each_file_a_few_times() {
     const BATCH: u64 = 8;
     let files = std::env::var("EGGS_TEST_FILES").ok().and_then(|text| text.parse().ok()).unwrap_or(8192_u64);
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let data = folder.path().join("data");
     let up = Up::start(&data);
     let client = runtime.block_on(up.client());
@@ -162,7 +163,8 @@ fn a_start_after_a_kill_reads_each_file_a_few_times() {
 }
 
 fn small_file(number: u64, length: usize) -> SmallFile {
-    let (name, contents) = (format!("{number:08}").into(), bytes(length, number).into());
+    let name = format!("{number:08}").into();
+    let contents = bytes(length, number).into();
     SmallFile { name, contents, ..SmallFile::default() }
 }
 
@@ -188,7 +190,8 @@ fn rounds(options: &[&str], name: &str, per_directory: u64, end: End) {
         let (disk, folder, written) = cluster.as_mut().expect("a cluster");
         let data = folder.path().join("disk/data");
         let up = Up::start_with(&data, options);
-        let (started, runtime) = (Instant::now(), runtime());
+        let started = Instant::now();
+        let runtime = runtime();
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 let writer = format!("/round-{round}-writer-{writer}");
@@ -293,7 +296,9 @@ async fn look(client: &Client, written: &Written) {
 /// Waits until the oldest files of a shard's log went, `purges` times. Answers the bytes of the longest log until then.
 fn wait_for_purges(data: &Path, purges: usize, given_up: impl Fn() -> bool) -> u64 {
     let deadline = Instant::now() + LOAD_MAX;
-    let (mut oldest, mut seen, mut longest) = (1, 0, 0);
+    let mut oldest = 1;
+    let mut seen = 0;
+    let mut longest = 0;
     while seen < purges {
         assert!(Instant::now() < deadline, "the log was purged {seen} times within {LOAD_MAX:?}");
         assert!(!given_up(), "all writers were refused");

@@ -142,8 +142,10 @@ fn block_services_with_slow_disks_hold_no_more_than_they_may() {
         let reads = Arc::new(AtomicU64::new(0));
         let mut readers = tokio::task::JoinSet::new();
         for reader in 0..READERS {
-            let (client, random) = (client(&shuckle).await, random.clone());
-            let (over, reads) = (Arc::clone(&over), Arc::clone(&reads));
+            let client = client(&shuckle).await;
+            let random = random.clone();
+            let over = Arc::clone(&over);
+            let reads = Arc::clone(&reads);
             let mut rng = rng(&format!("reader {reader}"));
             readers.spawn(async move {
                 let file = client.open("/read").await.unwrap();
@@ -161,7 +163,8 @@ fn block_services_with_slow_disks_hold_no_more_than_they_may() {
             if writer % WRITERS_PER_CLIENT == 0 {
                 clients.push(client(&shuckle).await);
             }
-            let (client, random) = (clients[writer / WRITERS_PER_CLIENT].clone(), random.clone());
+            let client = clients[writer / WRITERS_PER_CLIENT].clone();
+            let random = random.clone();
             writers.spawn(async move { write(&client, &random, writer).await });
         }
         let mut written = 0;
@@ -250,7 +253,8 @@ fn a_block_service_with_stalled_readers_fits_into_a_small_cgroup() {
 fn peak_of(arguments: &[&str], shuckle: &str) -> u64 {
     let mut command = program("eggsctl");
     let mut process = Process::spawn("eggsctl", command.env("EGGS_SHUCKLE", shuckle).args(arguments));
-    let (mut peak, began) = (0, Instant::now());
+    let mut peak = 0;
+    let began = Instant::now();
     while let Some(bytes) = peak_bytes(process.id()) {
         peak = peak.max(bytes);
         assert!(began.elapsed() < TOO_LONG, "{arguments:?}");
@@ -266,7 +270,8 @@ fn a_client_of_slow_disks_holds_no_more_than_it_may() {
     let folder = scratch();
     let (mut disk, daemons) = on_slow_disks(folder.path());
     let shuckle = daemons.shuckle().to_string();
-    let (local, back) = (folder.path().join("local"), folder.path().join("back"));
+    let local = folder.path().join("local");
+    let back = folder.path().join("back");
     std::fs::write(&local, bytes(512 << 20, 1)).unwrap();
     disk.slow_down("0.2", "0.05");
     let began = Instant::now();

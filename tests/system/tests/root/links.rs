@@ -107,9 +107,11 @@ fn a_writer_of_one_small_file_after_the_other_leaves_a_slow_host() {
             let client = hosts.client().await;
             until_upgraded(&client).await;
             network.limit(LAST, "eth0", MBIT / 2.0);
-            let (began, mut without) = (Instant::now(), 0);
+            let began = Instant::now();
+            let mut without = 0;
             for number in 0.. {
-                let (path, contents) = (format!("/{number}"), bytes(600 << 10, number));
+                let path = format!("/{number}");
+                let contents = bytes(600 << 10, number);
                 let file = client.make(&path).file(contents.clone()).await.unwrap().inode;
                 let has_left = !host_of_block(&client, &hosts, file).await.contains(&LAST);
                 without = if has_left { without + 1 } else { 0 };

@@ -26,7 +26,8 @@ fn every_metric_of_the_rules_and_the_dashboard_is_exported() {
     let up =
         Up::start_with(&folder.path().join("data"), &["--scrub-period", "10s", "--s3", &of_s3.to_string()]);
     let ctl = up.ctl().in_folder(folder.path());
-    let (of_mount, of_cache) = (reserve_port(), reserve_port());
+    let of_mount = reserve_port();
+    let of_cache = reserve_port();
     let options = ["--metrics", &of_mount.to_string()];
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &options);
     let serve = ["cache", "serve", "--cache-dir", "cache", "--listen", &of_cache.to_string()];

@@ -98,7 +98,8 @@ fn programs_read_what_was_put() {
 
     // Programs of every day.
     let copy = folder.path().join("copy");
-    let (from, to) = (mount.path().join("tree"), copy.as_os_str());
+    let from = mount.path().join("tree");
+    let to = copy.as_os_str();
     run(Command::new("cp").args([OsStr::new("-a"), from.as_os_str(), to]), b"", TOO_LONG).ok();
     assert_same_tree(&tree.root, &copy);
     let found = run(Command::new("find").arg(mount.path()), b"", TOO_LONG).ok().text();

@@ -36,7 +36,8 @@ fn warnings_are_listed_with_their_mount() {
 fn the_mounts_of_all_hosts_are_listed() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (address, ctl) = (up.address(), up.ctl());
+    let address = up.address();
+    let ctl = up.ctl();
     let mountpoint = folder.path().join("m");
     let mut mount = MountedDirectory::start(address, &mountpoint, &["--read-only"]);
     let place = mount.path().display().to_string();

@@ -81,7 +81,8 @@ fn hosts_are_killed_and_cut_off_under_a_mixed_load() {
     let config = HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(HOSTS) };
     let mut hosts = Hosts::start(folder.path(), config);
     let runtime = network.client_runtime();
-    let (shuckle, root) = (hosts.shuckles(), "/load".to_owned());
+    let shuckle = hosts.shuckles();
+    let root = "/load".to_owned();
     let options = LoadOptions { shuckle, clients: CLIENTS, root, login: None };
     let load = Load::start(&runtime, &options);
     std::thread::sleep(CALM);
@@ -160,7 +161,8 @@ fn transfer(hosts: &Hosts, offset: usize) {
         let status = ctl.ok("status --json").json();
         let leads = status["shards"]["hosts"].as_array().expect("hosts").clone();
         for host in 0..HOSTS {
-            let (from, to) = (hosts.name(host), hosts.name((host + 1) % HOSTS));
+            let from = hosts.name(host);
+            let to = hosts.name((host + 1) % HOSTS);
             let led = leads.iter().find(|leads| leads["host"] == from.as_str());
             let led = led.and_then(|leads| leads["shards"].as_str()).unwrap_or_default().split(',');
             let some: Vec<&str> =

@@ -43,8 +43,8 @@ impl Site {
     }
 
     fn machine(&self, name: &str, number: u8) -> Machine {
-        let (folder, programs) =
-            (self.folder.path().join(number.to_string()), binary("eggs-host").with_file_name(""));
+        let folder = self.folder.path().join(number.to_string());
+        let programs = binary("eggs-host").with_file_name("");
         let paths = [folder, programs, checkout().join("tests/system/tests/root/setup/systemctl.py")]
             .map(|path| path.display().to_string());
         let namespaces = ["--net", "--mount", "--uts", "--pid", "--kill-child", "--mount-proc"];
@@ -131,7 +131,8 @@ fn three_hosts_and_a_replacement(options: &str) {
     third.refused(&joins[1].replace("/srv/0", "/srv/9"), "is set up already");
 
     // It has another address, and another host name.
-    let (new, line) = (site.machine("new", 4), second.ok("eggsctl host invite"));
+    let new = site.machine("new", 4);
+    let line = second.ok("eggsctl host invite");
     let replace = format!("eggsctl host replace eggs1 {} {options}", line.trim());
     new.refused(&replace, "eggs1 still runs");
     new.refused(&replace.replace("eggs1 ", "eggs9 "), "has no host eggs9");
@@ -195,7 +196,8 @@ fn up_is_closed_and_reached_from_another_machine() {
     let up = "eggsctl up -d --data /srv/up --listen 0.0.0.0:5000 --closed";
     host.refused(up, "--advertise HOST is needed");
     host.ok(&format!("{up} --advertise 10.77.0.1 >&2"));
-    let (sum, login) = (host.store(), host.ok("eggsctl user add ann --role reader"));
+    let sum = host.store();
+    let login = host.ok("eggsctl user add ann --role reader");
     other.refused("eggsctl ls / --shuckle 10.77.0.1:5000", "permission denied");
     assert_eq!(other.ok(&format!("eggsctl login {} >&2 && eggsctl cat /f | cksum", login.trim())), sum);
 }

@@ -118,7 +118,8 @@ fn a_mount_that_leads_into_the_other_end_is_refused() {
 fn the_past_and_other_clusters_are_not_the_other_end() {
     let folder = scratch();
     let at = |name: &str| folder.path().join(name);
-    let (up, other) = (Up::start(&at("data")), Up::start(&at("other")));
+    let up = Up::start(&at("data"));
+    let other = Up::start(&at("other"));
     let ctl = up.ctl().in_folder(folder.path());
     fill(&ctl);
     let now = MountedDirectory::start(up.address(), &at("now"), &[]);

@@ -30,7 +30,8 @@ fn admins_grant_and_revoke_and_users_see_their_own() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
-    let (ann, bob) = (limited(&ctl, folder.path(), "ann"), limited(&ctl, folder.path(), "bob"));
+    let ann = limited(&ctl, folder.path(), "ann");
+    let bob = limited(&ctl, folder.path(), "bob");
     ctl.ok("mkdir -p /team/x /team/y");
     assert_eq!(ann.ok("whoami --json").json()["role"], "none");
     assert_eq!(ann.ok("grants").text(), "no grants\n");

@@ -153,7 +153,9 @@ fn what_is_named_and_is_no_file_is_written_to() {
 fn cp_borrows_unless_policies_or_options_ask_for_blocks() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, runtime, contents) = (up.ctl(), runtime(), bytes(300_000, 1));
+    let ctl = up.ctl();
+    let runtime = runtime();
+    let contents = bytes(300_000, 1);
     let client = runtime.block_on(up.client());
     until("the new cluster shares", TOO_LONG, || {
         runtime.block_on(client.directory("/")).unwrap().shares_contents().then_some(())
@@ -243,14 +245,16 @@ fn links_are_followed_where_they_are_elsewhere() {
 fn copies_in_the_cluster_keep_owners_and_times_when_asked() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     let client = runtime.block_on(up.client());
     ctl.ok("mkdir -p /d/below /there");
     ctl.run_with(["put", "-", "/d/below/file"], b"x").ok();
     ctl.ok("ln -s file /d/below/link");
     runtime.block_on(async {
         let below = client.directory("/d/below").await.unwrap();
-        let (special, device) = (SpecialFile::Fifo, Device::default());
+        let special = SpecialFile::Fifo;
+        let device = Device::default();
         below.mknod("pipe", special, device, &CreateOptions::default()).await.unwrap();
     });
     // One of the times is before 1970.
@@ -282,13 +286,15 @@ fn copies_in_the_cluster_keep_owners_and_times_when_asked() {
         assert_eq!(told(&format!("/there{name}")), original, "{name}");
     }
     for name in ["file", "link", "pipe"] {
-        let (from, to) = (format!("/d/below/{name}"), format!("/{name}"));
+        let from = format!("/d/below/{name}");
+        let to = format!("/{name}");
         ctl.ok(&format!("cp -rp {from} {to}"));
         assert_eq!(told(&to), told(&from), "{name}");
     }
     // Otherwise it is a file of now.
     ctl.ok("cp /d/below/file /new");
-    let (new, old) = (told("/new"), told("/d/below/file"));
+    let new = told("/new");
+    let old = told("/d/below/file");
     assert!(new.1 != old.1 && new.3 != old.3 && new.4 != old.4, "{new:?}");
     up.stop();
 }

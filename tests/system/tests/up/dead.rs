@@ -127,7 +127,8 @@ fn a_directory_becomes_again_what_it_was() {
 
 /// What each path in a directory leads to at an instant.
 async fn tree(client: &Client, path: &str, at: Time) -> BTreeMap<String, InodeId> {
-    let (mut found, mut waiting) = (BTreeMap::new(), vec![path.to_owned()]);
+    let mut found = BTreeMap::new();
+    let mut waiting = vec![path.to_owned()];
     while let Some(path) = waiting.pop() {
         let listing = client.list(&path, ListOptions { at, ..ListOptions::default() }).await.unwrap();
         for entry in listing.all().await.unwrap() {

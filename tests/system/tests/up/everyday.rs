@@ -10,7 +10,8 @@ use serde_json::Value;
 
 /// Adds a user, and returns its `eggsctl` and its login.
 fn user(up: &Up, folder: &Path, name: &str, role: &str) -> (Ctl, Login) {
-    let (line, file) = (up.ctl().add_user(name, role), folder.join(name));
+    let line = up.ctl().add_user(name, role);
+    let file = folder.join(name);
     write_private(&file, &line);
     (up.ctl().with_login(file), Login::parse(&line).expect("a login"))
 }
@@ -131,7 +132,8 @@ fn top_sums_busy_clients_by_host_and_user() {
 
 #[test]
 fn bench_measures_both_sides_and_leaves_nothing_also_after_ctrl_c() {
-    let (folder, local) = (scratch(), scratch());
+    let folder = scratch();
+    let local = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().with_variables(&[("TMPDIR", local.path().display().to_string())]);
     let bench = ctl.run("bench --size 2500K --files 20 --json".split(' ')).code(0);

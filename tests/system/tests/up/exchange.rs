@@ -75,9 +75,12 @@ fn no_name_is_ever_missing_or_has_the_others_target_too() {
             inodes.push((client.resolve(one).await.unwrap(), client.resolve(other).await.unwrap()));
         }
         let began = client.now();
-        let (done, looks) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let done = Arc::new(AtomicBool::new(false));
+        let looks = Arc::new(AtomicUsize::new(0));
         let look = {
-            let (client, done, looks) = (client.clone(), Arc::clone(&done), Arc::clone(&looks));
+            let client = client.clone();
+            let done = Arc::clone(&done);
+            let looks = Arc::clone(&looks);
             let inodes = inodes.clone();
             tokio::spawn(async move {
                 while !done.load(Ordering::Relaxed) {
@@ -196,7 +199,8 @@ fn a_path_of_directories_is_made_in_one_request_and_seen_whole() {
             looks.await.unwrap();
         }
         // Nothing of it was there a moment before, all of it at the moment after.
-        let (tried, path) = (client.now(), "/q/1/2/3/4/5/6/7/8");
+        let tried = client.now();
+        let path = "/q/1/2/3/4/5/6/7/8";
         client.mkdir_all(path).await.unwrap();
         let made = client.resolve_at("/q", Time::ZERO).await.unwrap().created_at;
         assert!(made > tried);
@@ -230,7 +234,8 @@ fn what_is_held_is_moved_wherever_it_is() {
         let client = up.client().await;
         client.mkdir("/one", None).await.unwrap();
         client.mkdir("/two", None).await.unwrap();
-        let (one, two) = (client.directory("/one").await.unwrap(), client.directory("/two").await.unwrap());
+        let one = client.directory("/one").await.unwrap();
+        let two = client.directory("/two").await.unwrap();
         let read = async |path| client.open(path).await.unwrap().read_all(100).await.unwrap();
         one.put_bytes("file", "text".into(), &CreateOptions::default()).await.unwrap();
         client.rename("/one", "/two/moved", Replace::Refuse).await.unwrap();

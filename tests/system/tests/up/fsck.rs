@@ -75,8 +75,10 @@ fn each_kind_of_damage_is_found_and_named() {
 
         // /g goes into /g/h, where no coordinator would let it go.
         let (g, h) = (id("/g").await, id("/g/h").await);
-        let (transaction, name) = (unknown + 5, bytes::Bytes::from("g"));
-        let (target, replace) = (g.0, pb::Replace::Refuse.into());
+        let transaction = unknown + 5;
+        let name = bytes::Bytes::from("g");
+        let target = g.0;
+        let replace = pb::Replace::Refuse.into();
         let link = pb::LinkEdge {
             transaction,
             directory: h.0,
@@ -88,7 +90,9 @@ fn each_kind_of_damage_is_found_and_named() {
         vandal.step(h.shard(), Op::LinkEdge(link)).await;
         let set = pb::SetOwner { transaction, directory: g.0, owner: h.0 };
         vandal.step(g.shard(), Op::SetOwner(set)).await;
-        let (directory, owned, died_at) = (InodeId::ROOT.0, false, 0);
+        let directory = InodeId::ROOT.0;
+        let owned = false;
+        let died_at = 0;
         let unlink = pb::UnlinkEdge {
             transaction,
             directory,
@@ -160,17 +164,22 @@ fn a_busy_cluster_is_clean() {
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {
         let client = up.client().await;
-        let (done, rounds) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let done = Arc::new(AtomicBool::new(false));
+        let rounds = Arc::new(AtomicUsize::new(0));
         let mut busy = Vec::new();
         for n in 0..8 {
-            let (client, done, rounds) = (client.clone(), Arc::clone(&done), Arc::clone(&rounds));
+            let client = client.clone();
+            let done = Arc::clone(&done);
+            let rounds = Arc::clone(&rounds);
             busy.push(tokio::spawn(async move {
                 for side in ["left", "right"] {
                     client.mkdir_all(format!("/{n}/{side}")).await.unwrap();
                 }
                 while !done.load(Ordering::Relaxed) {
-                    let (left, right) = (format!("/{n}/left/d"), format!("/{n}/right/d"));
-                    let (path, other) = (format!("/{n}/right/p/q"), format!("/{n}/right/p"));
+                    let left = format!("/{n}/left/d");
+                    let right = format!("/{n}/right/d");
+                    let path = format!("/{n}/right/p/q");
+                    let other = format!("/{n}/right/p");
                     client.mkdir(&left, None).await.unwrap();
                     client.mkdir_all(&path).await.unwrap();
                     client.exchange(&left, &path).await.unwrap();
@@ -205,14 +214,18 @@ fn directories_that_are_exchanged_all_the_time_are_no_orphans() {
     let up = Up::start(&folder.path().join("data"));
     runtime().block_on(async {
         let client = up.client().await;
-        let (done, exchanges) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let done = Arc::new(AtomicBool::new(false));
+        let exchanges = Arc::new(AtomicUsize::new(0));
         let mut busy = Vec::new();
         for n in 0..PAIRS {
-            let (left, right) = (format!("/{n}/left/d"), format!("/{n}/right/p/q"));
+            let left = format!("/{n}/left/d");
+            let right = format!("/{n}/right/p/q");
             for path in [&left, &right] {
                 client.mkdir_all(format!("{path}/below")).await.unwrap();
             }
-            let (client, done, exchanges) = (client.clone(), Arc::clone(&done), Arc::clone(&exchanges));
+            let client = client.clone();
+            let done = Arc::clone(&done);
+            let exchanges = Arc::clone(&exchanges);
             busy.push(tokio::spawn(async move {
                 while !done.load(Ordering::Relaxed) {
                     client.exchange(&left, &right).await.unwrap();

@@ -46,7 +46,9 @@ pub(super) fn save(up: &Up, path: &str, contents: &[u8]) {
 fn names_come_and_go_and_the_last_purge_leaves_no_block() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
-    let (ctl, first, second) = (prepare(&up), bytes(300_000, 1), bytes(200_000, 2));
+    let ctl = prepare(&up);
+    let first = bytes(300_000, 1);
+    let second = bytes(200_000, 2);
     drop(ctl.run(["policy", "set", "/other", "span=64M:mirror1"]).code(0));
     put(&ctl, "/other/a", &first);
     for command in ["mv /other/a /one/a", "ln /one/a /one/b", "ln /one/b /other", "chmod 600 /other/b"] {
@@ -183,7 +185,8 @@ fn copies_keep_hard_links() {
         ["small", "large", "symbolic"].map(|name| tree.join(name).symlink_metadata().unwrap().nlink())
     };
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, back) = (prepare(&up).in_folder(folder.path()), folder.path().join("back"));
+    let ctl = prepare(&up).in_folder(folder.path());
+    let back = folder.path().join("back");
     ctl.ok("put -r tree /one/tree");
     ctl.ok("get -r /one/tree back");
     assert_eq!(counts(&back), [2, 2, 2]);

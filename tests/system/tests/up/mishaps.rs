@@ -37,7 +37,8 @@ fn a_copy_does_not_get_the_disks_of_its_original() {
     let disks = |site: &str| {
         ["a", "b"].map(|name| format!("--disk={}", folder.path().join(site).join(name).display()))
     };
-    let (theirs, ours) = (disks("original"), disks("copy"));
+    let theirs = disks("original");
+    let ours = disks("copy");
     let [original, copy] = ["original/data", "copy/data"].map(|name| folder.path().join(name));
     let up = Up::start_with(&original, &[&theirs[0], &theirs[1]]);
     put(&up.ctl(), "/file", 1);

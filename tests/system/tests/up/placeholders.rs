@@ -58,7 +58,8 @@ fn undelete_returns_the_former_contents() {
 #[test]
 fn it_is_a_file_of_the_present_only() {
     with_cluster(async |up, client, directory| {
-        let (ctl, made) = (up.ctl(), directory.put_placeholder("f", &exclusive()).await.unwrap());
+        let ctl = up.ctl();
+        let made = directory.put_placeholder("f", &exclusive()).await.unwrap();
         assert!(directory.put_placeholder("f", &exclusive()).await.unwrap_err().is_exists());
         assert_eq!(listed_at(&directory, Time::ZERO).await, [made.inode]);
         assert_eq!(listed_at(&directory, made.created_at).await, []);
@@ -139,7 +140,8 @@ fn copies_of_a_tree_leave_it_out_and_keep_an_earlier_copy() {
 #[test]
 fn purging_what_was_buried_leaves_the_past_whole() {
     with_cluster(async |up, client, directory| {
-        let (kept, then) = (write_new(&directory, "kept", b"1").await, client.now());
+        let kept = write_new(&directory, "kept", b"1").await;
+        let then = client.now();
         let mut writer = directory.create("f", &CreateOptions::default()).await.unwrap();
         writer.write(&vec![7; 100_000]).await.unwrap();
         let death = writer.bury("f".into()).await.unwrap();

@@ -17,7 +17,8 @@ fn assert_is(ctl: &Ctl, path: &str, which: &str) {
 
 /// Begins as the command does; the new tree and the old one.
 async fn note(client: &Client, staging: &str) -> (InodeId, InodeId) {
-    let (new, old) = (client.resolve(staging).await.unwrap(), client.resolve("/site").await.unwrap());
+    let new = client.resolve(staging).await.unwrap();
+    let old = client.resolve("/site").await.unwrap();
     let note = vec![("eggs.replaces".into(), old.to_string().into())];
     let changes = AttributeChanges { set_xattrs: note, ..AttributeChanges::default() };
     client.set_attributes_inode(new, changes).await.unwrap();
@@ -288,7 +289,8 @@ fn a_program_that_walks_through_the_old_tree_finds_all_of_it() {
     runtime().block_on(async {
         let client = up.client().await;
         let view = client.at(Time::ZERO).with_whole_trees();
-        let (old, below) = (view.resolve("/site").await.unwrap(), view.resolve("/site/below").await.unwrap());
+        let old = view.resolve("/site").await.unwrap();
+        let below = view.resolve("/site/below").await.unwrap();
         let published = client.publish("/work/next", "/site").await.unwrap();
         assert!(published.replaced == Some(old) && published.not_removed.is_none());
         assert_eq!(client.at(published.at).resolve("/site").await.unwrap(), published.inode);

@@ -42,7 +42,8 @@ fn id_at(up: &Up, path: &Path) -> String {
 #[test]
 fn named_disks_are_remembered_followed_and_replaced() {
     let folder = scratch();
-    let (folder, contents) = (folder.path(), bytes(300_000, 1));
+    let folder = folder.path();
+    let contents = bytes(300_000, 1);
     let data = folder.join("data");
     let disks = ["a", "b", "c", "d", "e", "f", "g"].map(|name| folder.join(name));
     let up = Up::start_with(&data, &flags(&disks[..6]));
@@ -124,7 +125,8 @@ fn a_file_names_the_disks_of_three_hosts_in_the_background() {
 #[test]
 fn without_metadata_up_prints_the_command_that_restores_it() {
     let folder = scratch();
-    let (root, aside) = (folder.path().join("root"), folder.path().join("aside"));
+    let root = folder.path().join("root");
+    let aside = folder.path().join("aside");
     let data = root.join("data");
     let up = Up::start_with(&data, &["--disks", "3"]);
     up.ctl().run_with(["put", "-", "/f"], &bytes(5000, 1)).ok();

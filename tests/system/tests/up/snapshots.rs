@@ -49,7 +49,8 @@ fn play(up: &Up, ctl: &Ctl) {
             run(&format!("snapshot create {case} {}", typed_path(case)));
         } else {
             let directory = runtime.block_on(client.resolve(typed_path(case))).unwrap();
-            let (name, instant) = ((*case).to_owned(), client.now());
+            let name = (*case).to_owned();
+            let instant = client.now();
             let snapshot = eggs_client::Snapshot { name, directory, instant, ..Default::default() };
             runtime.block_on(client.create_snapshot(snapshot)).unwrap();
         }

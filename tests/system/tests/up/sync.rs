@@ -135,7 +135,9 @@ fn nothing_is_removed_when_not_all_could_be_read() {
     ctl.run_with(["put", "-", "/d/only-here"], b"x").ok();
     // One that changes all the time is copied by nobody. The limit makes sync wait after each of its spans.
     ctl.ok("policy set /d span=1M:4+2");
-    let (busy, is_over, began) = (source.join("busy"), AtomicBool::new(false), Instant::now());
+    let busy = source.join("busy");
+    let is_over = AtomicBool::new(false);
+    let began = Instant::now();
     fs::write(&busy, bytes(4 << 20, 2)).unwrap();
     let refused = std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -18,7 +18,8 @@ fn put(ctl: &Ctl, path: &str, size: usize) {
 
 /// The bytes that dead entries own in the whole tree.
 async fn past_bytes(client: &Client) -> u64 {
-    let (mut waiting, mut sum) = (vec![(InodeId::ROOT, true)], 0);
+    let mut waiting = vec![(InodeId::ROOT, true)];
+    let mut sum = 0;
     while let Some((directory, lives)) = waiting.pop() {
         for dead in [true, false].into_iter().filter(|&dead| dead || lives) {
             let options = ListOptions { dead, attributes: true, ..ListOptions::default() };
@@ -36,7 +37,8 @@ async fn past_bytes(client: &Client) -> u64 {
 
 /// Everything that lives at an instant: path, and inode and mode.
 async fn tree(client: &Client, at: Time) -> BTreeMap<String, (InodeId, u32)> {
-    let (mut waiting, mut all) = (vec![(InodeId::ROOT, String::new())], BTreeMap::new());
+    let mut waiting = vec![(InodeId::ROOT, String::new())];
+    let mut all = BTreeMap::new();
     while let Some((directory, path)) = waiting.pop() {
         let options = ListOptions { attributes: true, ..ListOptions::default() };
         for entry in client.at(at).list_inode(directory, options).all().await.unwrap() {
@@ -77,7 +79,8 @@ async fn change(client: &Client, ctl: &Ctl, rng: &mut impl rand::Rng, count: usi
 
 /// Applying the lines of `diff` to the earlier tree gives the later one.
 async fn assert_diff_is_right(client: &Client, ctl: &Ctl, from: Time, to: Time) {
-    let (before, after) = (tree(client, from).await, tree(client, to).await);
+    let before = tree(client, from).await;
+    let after = tree(client, to).await;
     let Value::Array(rows) = ctl.ok(&format!("diff --json --from {} --to {}", from.0, to.0)).json() else {
         panic!()
     };
@@ -106,12 +109,15 @@ async fn assert_diff_is_right(client: &Client, ctl: &Ctl, from: Time, to: Time) 
 
 #[test]
 fn totals_and_differences_are_exact_before_and_after_the_janitor_and_a_kill() {
-    let (folder, mut rng, runtime) = (scratch(), rng("changes"), runtime());
+    let folder = scratch();
+    let mut rng = rng("changes");
+    let runtime = runtime();
     let mut instants = Vec::new();
     for round in 0..3 {
         let up = Up::start(&folder.path().join("data"));
         runtime.block_on(async {
-            let (client, ctl) = (up.client().await, up.ctl());
+            let client = up.client().await;
+            let ctl = up.ctl();
             until_upgraded(&client).await;
             for count in [40, 2, 1] {
                 change(&client, &ctl, &mut rng, count).await;
@@ -136,7 +142,8 @@ fn totals_and_differences_are_exact_before_and_after_the_janitor_and_a_kill() {
 
 #[test]
 fn the_cost_of_du_and_diff_does_not_grow_with_the_tree() {
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let up = Up::start(&folder.path().join("data"));
     runtime.block_on(async {
         let client = up.client().await;
@@ -182,9 +189,11 @@ fn the_cost_of_du_and_diff_does_not_grow_with_the_tree() {
 
 #[test]
 fn every_name_of_a_linked_file_follows_its_changes() {
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let up = Up::start(&folder.path().join("data"));
-    let (client, ctl) = (runtime.block_on(up.client()), up.ctl());
+    let client = runtime.block_on(up.client());
+    let ctl = up.ctl();
     runtime.block_on(until_upgraded(&client));
     ctl.ok("mkdir /a /b /c");
     put(&ctl, "/a/f", 5000);
@@ -255,7 +264,8 @@ fn people_see_where_the_space_went_and_what_brings_it_back() {
 fn totals_are_exact_without_a_janitor() {
     let folder = scratch();
     let up = Up::start_with(folder.path(), &["--no-janitor"]);
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     runtime.block_on(async {
         let client = up.client().await;
         until_upgraded(&client).await;

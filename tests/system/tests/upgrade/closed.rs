@@ -12,9 +12,11 @@ const NAME: &str = "unreadable";
 
 /// Clients that have logged in go on, and the others are refused. This thread and those of the runtime are where the clients are.
 pub fn close_under_load(hosts: &Hosts, network: &Network, runtime: &Runtime) {
-    let (ctl, stranger) = (hosts.ctl(), Ctl::new(hosts.shuckles().join(",")));
+    let ctl = hosts.ctl();
+    let stranger = Ctl::new(hosts.shuckles().join(","));
     let login = Login::parse(&ctl.add_user("load", "writer")).expect("a login");
-    let (shuckle, root) = (hosts.shuckles(), format!("/{NAME}"));
+    let shuckle = hosts.shuckles();
+    let root = format!("/{NAME}");
     let options = LoadOptions { shuckle, clients: CLIENTS, root, login: Some(login) };
     let tap = network.tap(&[NAME]);
     let load = Load::start(runtime, &options);

@@ -14,7 +14,8 @@ use super::{
 };
 
 fn start(folder: &Path, network: &Arc<Network>, old: &Path) -> Hosts {
-    let (programs, network) = (Some(old.to_owned()), Some(Arc::clone(network)));
+    let programs = Some(old.to_owned());
+    let network = Some(Arc::clone(network));
     Hosts::start(folder, HostsConfig { programs, network, ..HostsConfig::new(HOSTS) })
 }
 
@@ -53,7 +54,8 @@ fn a_host_goes_back_under_load() {
 fn hosts_of_0_2_0_and_of_today_get_the_level_that_all_know() {
     let between = old_programs("0.2.0");
     with_release("0.1.0", |network, old, folder| {
-        let (runtime, mut hosts) = (runtime(), start(folder, network, old));
+        let runtime = runtime();
+        let mut hosts = start(folder, network, old);
         install(&mut hosts, 0, None);
         install(&mut hosts, 1, Some(&between));
         install(&mut hosts, 2, None);
@@ -71,7 +73,8 @@ fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
     with_release("0.1.0", |network, old, folder| {
         let runtime = runtime();
         let mut hosts = start(folder, network, old);
-        let (ctl, old_ctl) = (hosts.ctl(), hosts.ctl().with_programs(old));
+        let ctl = hosts.ctl();
+        let old_ctl = hosts.ctl().with_programs(old);
         old_ctl.run_with(["put", "-", "/before"], b"of 0.1.0").ok();
         (0..HOSTS).for_each(|host| install(&mut hosts, host, None));
         runtime.block_on(async { until_upgraded(&hosts.client().await).await });
@@ -83,7 +86,8 @@ fn an_upgraded_cluster_does_what_is_new_and_can_be_closed() {
         // To 0.1.0, a pipe is an empty file.
         runtime.block_on(async {
             let directory = hosts.client().await.directory("/new").await.unwrap();
-            let (pipe, device) = (SpecialFile::Fifo, Device::default());
+            let pipe = SpecialFile::Fifo;
+            let device = Device::default();
             directory.mknod("pipe", pipe, device, &CreateOptions::default()).await.unwrap();
         });
         assert!(old_ctl.ok("ls /new").text().contains("pipe\n"));

@@ -14,7 +14,8 @@ use super::{
 fn hosts_are_upgraded_one_by_one_under_load() {
     with_release("0.2.0", |network, old, folder| {
         let (hosts, login) = create_closed(folder, network, old);
-        let (ctl, old_ctl) = (hosts.ctl(), hosts.ctl().with_programs(old));
+        let ctl = hosts.ctl();
+        let old_ctl = hosts.ctl().with_programs(old);
         let mut upgrade = Upgrade::begin(hosts, old, Some(login));
         old_ctl.ok("mkdir /site");
         old_ctl.run_with(["put", "-", "/site/index"], b"then").ok();
@@ -62,7 +63,8 @@ fn its_block_services_and_clients_work_after_the_switch() {
             hosts.wait_until_whole();
         }
         until_placeholders_work(&hosts, &runtime);
-        let (old_ctl, contents) = (hosts.ctl().with_programs(old), "0.2.0".repeat(100_000));
+        let old_ctl = hosts.ctl().with_programs(old);
+        let contents = "0.2.0".repeat(100_000);
         runtime.block_on(async {
             let root = hosts.client().await.directory("/").await.unwrap();
             root.put_placeholder("f", &CreateOptions::default()).await.unwrap();

@@ -38,13 +38,16 @@ pub struct Known {
 impl OldClients {
     /// Starts clients that run `ctl`, each in a directory of its own in `root`.
     pub fn start(ctl: &Ctl, root: &str, count: u64) -> OldClients {
-        let (stop, rounds) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let rounds = Arc::<AtomicU64>::default();
         let gate = Arc::new(RwLock::new(()));
         let start = |number: u64| {
             let home = format!("{root}/{number}");
             ctl.ok(&format!("mkdir -p {home}"));
             let mut client = OldClient { ctl: ctl.clone(), home, number, known: Known::default() };
-            let (stop, rounds, gate) = (Arc::clone(&stop), Arc::clone(&rounds), Arc::clone(&gate));
+            let stop = Arc::clone(&stop);
+            let rounds = Arc::clone(&rounds);
+            let gate = Arc::clone(&gate);
             std::thread::spawn(move || {
                 let mut round = 0;
                 while !stop.load(Ordering::Relaxed) {
@@ -131,11 +134,13 @@ struct OldClient {
 impl OldClient {
     /// Makes a directory with files, and changes them in many ways. Ends at the first command that fails.
     fn round(&mut self, round: u64) -> Result<(), String> {
-        let (home, here) = (self.home.clone(), format!("{}/{round}", self.home));
+        let home = self.home.clone();
+        let here = format!("{}/{round}", self.home);
         let contents = |n: usize| (SIZES[n], (self.number << 32) | (round << 8) | n as u64);
         let [small, mirrored, coded] = [0, 1, 2].map(contents);
         let [first, second, third] = ["first", "second", "third"].map(|name| format!("{here}/{name}"));
-        let (renamed, moved) = (format!("{here}/renamed"), format!("{home}/moved-{round}"));
+        let renamed = format!("{here}/renamed");
+        let moved = format!("{home}/moved-{round}");
 
         self.run(&format!("mkdir {here}"), 0)?;
         // It is replaced at once.

@@ -18,7 +18,8 @@ pub fn is_refused_before_the_switch(ctl: &Ctl) {
 
 /// Programs of 0.2.0 read every file until an admin sets `share`. Then they are refused those with pieces.
 pub fn waits_for_an_admin(ctl: &Ctl, old: &Ctl, folder: &Path) {
-    let (old, source) = (old.in_folder(folder), bytes(SIZE, 1));
+    let old = old.in_folder(folder);
+    let source = bytes(SIZE, 1);
     old.run_with(["put", "-", "/source"], &source).ok();
     let before = copy_and_change(ctl, folder, "before");
     for command in NEW {
@@ -59,7 +60,8 @@ fn copy_and_change(ctl: &Ctl, folder: &Path, name: &str) -> Vec<(String, Vec<u8>
     fs::copy(mount.path().join("source"), mount.path().join(format!("site/{name}/ranges"))).unwrap();
     files.push((format!("/site/{name}/ranges"), bytes(SIZE, 1)));
     for (file, size) in [("large", SIZE), ("small", 200_000)] {
-        let (path, mut contents) = (format!("site/{name}/{file}"), bytes(size, 2));
+        let path = format!("site/{name}/{file}");
+        let mut contents = bytes(size, 2);
         fs::write(mount.path().join(&path), &contents).unwrap();
         let file = File::options().write(true).open(mount.path().join(&path)).unwrap();
         file.write_all_at(b"changed", 0).unwrap();

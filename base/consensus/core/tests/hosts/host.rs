@@ -35,7 +35,8 @@ impl Machine for KeyValue {
         command: &[u8],
     ) -> Result<Outcome<()>, TableError> {
         let at = command.iter().position(|&byte| byte == b'=').unwrap_or(command.len());
-        let (key, value) = (command[..at].to_vec(), command[at..].to_vec());
+        let key = command[..at].to_vec();
+        let value = command[at..].to_vec();
         let old = tx.get(&key)?.unwrap_or_default();
         tx.put(key, value)?;
         Ok(Outcome { reply: old, effects: Vec::new() })
@@ -119,7 +120,8 @@ fn a_log_that_lost_entries_is_refused() {
     propose(&mut host, 0, "a=1".into(), 1);
     assert_eq!(turn(&mut host).answers.len(), 1);
     let (log, state, snapshots) = host.into_stores();
-    let (state, snapshots) = (state.crashed(), snapshots.crashed());
+    let state = state.crashed();
+    let snapshots = snapshots.crashed();
     let error = Replicas::open(options(), |_| Some(KeyValue), log.crashed(), state, snapshots).unwrap_err();
     assert!(error.to_string().contains("the log is missing or cut"), "{error}");
 }

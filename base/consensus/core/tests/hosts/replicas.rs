@@ -36,7 +36,8 @@ impl Machine for KeyValue {
         command: &[u8],
     ) -> Result<Outcome<()>, TableError> {
         let at = command.iter().position(|&byte| byte == b'=').unwrap_or(command.len());
-        let (key, value) = (command[..at].to_vec(), command[at..].to_vec());
+        let key = command[..at].to_vec();
+        let value = command[at..].to_vec();
         let old = tx.get(&key)?.unwrap_or_default();
         tx.put(key, value)?;
         Ok(Outcome { reply: old, effects: Vec::new() })

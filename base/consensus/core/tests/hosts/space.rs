@@ -65,7 +65,8 @@ impl Model {
     }
 
     fn look(&mut self, at: usize) -> Disk {
-        let (free, store) = (self.free(), &mut self.stores[at]);
+        let free = self.free();
+        let store = &mut self.stores[at];
         let disk = Disk { capacity: self.capacity, free: free + store.ballast, stored: store.stored() };
         store.is_full = disk.is_full(store.is_full);
         store.ballast = if store.is_full { 0 } else { disk.ballast() };
@@ -106,7 +107,8 @@ impl Model {
 
     fn snapshot(&mut self, at: usize, wanted: impl Fn(&Group) -> bool) {
         for group in 0..GROUPS {
-            let (disk, store) = (self.look(at), &mut self.stores[at]);
+            let disk = self.look(at);
+            let store = &mut self.stores[at];
             let group = &mut store.groups[group];
             if !wanted(group) {
                 continue;
@@ -121,7 +123,8 @@ impl Model {
 
     /// Returns whether there was one.
     fn step(&mut self, at: usize) -> bool {
-        let (disk, store) = (self.look(at), &mut self.stores[at]);
+        let disk = self.look(at);
+        let store = &mut self.stores[at];
         let needs = Needs {
             snapshot_bytes: store.sum(|group| group.snapshot),
             log_bytes: store.sum(|group| group.log),
@@ -130,7 +133,8 @@ impl Model {
             truncations: store.truncations,
         };
         let Some(step) = store.freeing.next(disk, needs, store.log, store.state) else { return false };
-        let (seed, new_state) = (self.seed, self.factor.min(4) * store.sum(|group| group.rows));
+        let seed = self.seed;
+        let new_state = self.factor.min(4) * store.sum(|group| group.rows);
         assert!(store.freeing.goes_on() || step == Remedy::RetrySnapshots, "seed {seed}: {step:?} with room");
         match step {
             Remedy::RenewSnapshots => self.snapshot(at, Group::may_have_shrunk),
@@ -159,7 +163,8 @@ impl Model {
         assert!(at_rest, "seed {}: steps without end, last {:?}", self.seed, self.taken.last());
         for at in 0..3 {
             // A long file is copied on any disk.
-            let (disk, store) = (self.look(at), &mut self.stores[at]);
+            let disk = self.look(at);
+            let store = &mut self.stores[at];
             let rows = store.sum(|group| group.rows);
             if store.state > (8 * rows).max(256 * MIB) && !disk.is_tight() && disk.has_room(4 * rows, true) {
                 store.state = self.factor.min(4) * rows;
@@ -170,12 +175,14 @@ impl Model {
 
 fn run(seed: u64) -> Model {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let (capacity, factor) = (random.random_range(1024..4096) * MIB, random.random_range(2..=6));
+    let capacity = random.random_range(1024..4096) * MIB;
+    let factor = random.random_range(2..=6);
     let mut model = Model { seed, capacity, factor, ..Model::default() };
     for round in 0..3 {
         model.other = 0;
         // Mostly the first store grows, as that of the shards does. It ends when any of them refuses.
-        let (mut refusals, mut added) = (0, 0);
+        let mut refusals = 0;
+        let mut added = 0;
         let other_comes_at = if random.random() { random.random_range(100..200) } else { u64::MAX };
         while refusals < 2 && added != other_comes_at {
             let at = if random.random_ratio(1, 20) { random.random_range(1..3) } else { 0 };

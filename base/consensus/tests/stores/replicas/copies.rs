@@ -28,7 +28,8 @@ async fn a_copy_of_a_store_that_runs_takes_part_in_nothing_and_a_store_that_move
     cluster.same_everywhere(GROUP, b"ab").await;
 
     let mut copy = cluster.start_copy(2, directory).await;
-    let (begun, mut written) = (Instant::now(), b"ab".to_vec());
+    let begun = Instant::now();
+    let mut written = b"ab".to_vec();
     for sequence in 3.. {
         cluster.write(GROUP, sequence, b"c").await;
         written.push(b'c');

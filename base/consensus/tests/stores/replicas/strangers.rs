@@ -57,7 +57,8 @@ async fn strangers_are_refused_and_harm_nothing() {
     let mut cluster = Cluster::start(3).await;
     cluster.write(GROUP, 1, b"a").await;
     let to = cluster.store(0);
-    let (address, id) = (cluster.address(to.id()), to.id());
+    let address = cluster.address(to.id());
+    let id = to.id();
     // No other store has this id, so it ends no stream of the cluster.
     let from = StoreId(5);
     let good = greeting(from, id);

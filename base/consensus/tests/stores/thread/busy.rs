@@ -45,7 +45,8 @@ async fn start_gated(directory: &std::path::Path, gate: &Arc<RwLock<()>>) -> (Ha
 #[tokio::test]
 #[expect(clippy::await_holding_lock, reason = "only the workers of the store wait for it")]
 async fn bulk_writes_wait_for_each_other_and_small_requests_pass_them() {
-    let (directory, gate) = (tempfile::tempdir().unwrap(), Arc::new(RwLock::new(())));
+    let directory = tempfile::tempdir().unwrap();
+    let gate = Arc::new(RwLock::new(()));
     let (handle, runner) = start_gated(directory.path(), &gate).await;
     let closed = gate.write();
     let mut writes = tokio::task::JoinSet::new();

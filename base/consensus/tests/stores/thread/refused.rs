@@ -234,7 +234,8 @@ async fn too_many_open_files_are_no_damage() {
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path().join("store");
     let state = used(&directory).await;
-    let (mut refused, mut opened) = (0, 0);
+    let mut refused = 0;
+    let mut opened = 0;
     for limit in (8..64).step_by(2) {
         let output = Command::new("sh")
             .args(["-c", &format!("ulimit -n {limit}; exec \"$0\" \"$@\"")])

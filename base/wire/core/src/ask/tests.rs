@@ -190,7 +190,8 @@ fn asked(world: &Rc<World>) -> Vec<String> {
 
 #[test]
 fn an_overloaded_leader_is_waited_for_beyond_the_timeout() {
-    let (timeout, over) = (Duration::from_secs(2), Duration::from_secs(60));
+    let timeout = Duration::from_secs(2);
+    let over = Duration::from_secs(60);
     let ask_with = |answer, renewal| {
         let world =
             world(&[("a:1", Reply::OverloadedUntil(over, answer)), ("b:1", Reply::Names(Some("a:1")))]);
@@ -243,7 +244,8 @@ fn a_busy_leader_is_asked_again_after_pauses() {
 
 #[test]
 fn a_leader_that_is_elected_or_back_is_found_within_a_pause() {
-    let (at, never) = (5 * LONG_SILENCE, Duration::MAX);
+    let at = 5 * LONG_SILENCE;
+    let never = Duration::MAX;
     for (back_at, elected_at) in [(at, never), (never, at)] {
         let world = world(&[
             ("a:1", Reply::BackAt(back_at, 7)),
@@ -292,7 +294,8 @@ fn the_words_about_an_unreachable_replica_say_most() {
 
 #[test]
 fn a_replica_that_refuses_everything_is_believed_only_if_all_do() {
-    let (refuses, answers) = (("a:1", Reply::Refuses), ("b:1", Reply::Answers(7)));
+    let refuses = ("a:1", Reply::Refuses);
+    let answers = ("b:1", Reply::Answers(7));
     for strategy in
         [Strategy::Hedged(ANOTHER_AFTER), Strategy::OneByOne(MILLISECOND, MILLISECOND), Strategy::Once]
     {

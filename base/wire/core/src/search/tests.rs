@@ -29,7 +29,8 @@ fn next(search: &mut Search, places: &[Arc<str>], now: Duration) -> Next {
 
 #[test]
 fn a_hint_is_followed_at_once() {
-    let (mut search, places) = (search(), places(&["a", "b", "c"]));
+    let mut search = search();
+    let places = places(&["a", "b", "c"]);
     assert_eq!(next(&mut search, &places, START), ask("a"));
     assert_eq!(next(&mut search, &places, START), Next::Wait(PATIENCE));
     search.said("a", elsewhere("c"), START, 1);
@@ -38,7 +39,8 @@ fn a_hint_is_followed_at_once() {
 
 #[test]
 fn without_a_hint_the_others_are_asked_and_then_there_is_a_pause() {
-    let (mut search, places) = (search(), places(&["a", "b", "c"]));
+    let mut search = search();
+    let places = places(&["a", "b", "c"]);
     for name in ["a", "b", "c"] {
         assert_eq!(next(&mut search, &places, START), ask(name));
         search.said(name, if name == "a" { Said::Gone } else { elsewhere("a") }, START, 1);
@@ -52,7 +54,8 @@ fn without_a_hint_the_others_are_asked_and_then_there_is_a_pause() {
 
 #[test]
 fn while_one_is_silent_another_is_asked() {
-    let (mut search, places) = (search(), places(&["a", "b", "c"]));
+    let mut search = search();
+    let places = places(&["a", "b", "c"]);
     assert_eq!(next(&mut search, &places, START), ask("a"));
     assert_eq!(next(&mut search, &places, PATIENCE), ask("b"));
     // The other one says that the silent one leads: it is waited for, and asked about again.
@@ -68,7 +71,8 @@ fn while_one_is_silent_another_is_asked() {
 
 #[test]
 fn while_there_is_an_election_the_others_are_asked_often() {
-    let (mut search, places) = (search(), places(&["a", "b"]));
+    let mut search = search();
+    let places = places(&["a", "b"]);
     assert_eq!(next(&mut search, &places, START), ask("a"));
     assert_eq!(next(&mut search, &places, PATIENCE), ask("b"));
     search.said("b", elsewhere(""), PATIENCE, 1);
@@ -79,7 +83,8 @@ fn while_there_is_an_election_the_others_are_asked_often() {
 
 #[test]
 fn one_that_was_unreachable_just_now_comes_last_even_when_hinted_at() {
-    let (mut search, places) = (search(), places(&["b", "c", "a"]));
+    let mut search = search();
+    let places = places(&["b", "c", "a"]);
     let trusted = |name: &str| name != "a";
     assert_eq!(search.next(&places, trusted, START, 1), ask("b"));
     search.said("b", elsewhere("a"), START, 1);
@@ -95,7 +100,8 @@ fn one_that_was_unreachable_just_now_comes_last_even_when_hinted_at() {
 
 #[test]
 fn hints_that_lie_lead_nowhere_for_long() {
-    let (mut search, places) = (search(), places(&["a"]));
+    let mut search = search();
+    let places = places(&["a"]);
     let mut asked = 0;
     loop {
         let address = match next(&mut search, &places, START) {
@@ -111,7 +117,8 @@ fn hints_that_lie_lead_nowhere_for_long() {
 
 #[test]
 fn a_place_that_says_later_is_asked_again_and_after_a_while_the_others() {
-    let (mut search, places) = (search(), places(&["a", "b"]));
+    let mut search = search();
+    let places = places(&["a", "b"]);
     let mut now = START;
     let mut asked = Vec::new();
     while asked.len() < 10 {

@@ -81,7 +81,8 @@ impl Serve {
         }
         context.use_cache(own.clone());
         context.use_peers(&self.peers);
-        let (client, host) = (context.client().await?.clone(), self.host.name().map_err(Failure::Usage)?);
+        let client = context.client().await?.clone();
+        let host = self.host.name().map_err(Failure::Usage)?;
         let out = &*context.out;
         let ready = || {
             let _ = out.line(format_args!("serving the cache at {bound}")).and_then(|()| out.flush());

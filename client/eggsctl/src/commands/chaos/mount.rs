@@ -87,8 +87,9 @@ impl Mount {
             eggs_chaos::mount(source, &options, !self.background, &server, &stop)
         });
         let connection = mounted.map_err(refused)?;
-        let (joined, backing, mountpoint) =
-            (&connection.joined, backing.path.display(), options.mountpoint.display());
+        let joined = &connection.joined;
+        let backing = backing.path.display();
+        let mountpoint = options.mountpoint.display();
         tell(
             context,
             format!(

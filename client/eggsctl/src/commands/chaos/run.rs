@@ -136,7 +136,8 @@ fn print(context: &Context, finding: &Finding, command: &[OsString]) {
     if finding.answers.len() > ANSWERS_SHOWN {
         tell(context, format!("  and {} more, which the trace has", finding.answers.len() - ANSWERS_SHOWN));
     }
-    let (backing, trace) = (finding.backing.display(), &finding.trace);
+    let backing = finding.backing.display();
+    let trace = &finding.trace;
     let Some(replays_failed) = finding.replays_failed else {
         return tell(context, format!("the files are in {backing}, and the trace is {}", trace.display()));
     };
@@ -166,7 +167,8 @@ pub struct Replay {
 
 impl Replay {
     pub fn run(self, context: &Context) -> Outcome {
-        let (stop, timeout) = (signals()?, context.global.typed_timeout);
+        let stop = signals()?;
+        let timeout = context.global.typed_timeout;
         let ending = eggs_chaos::replay(
             &self.trace,
             &self.command,

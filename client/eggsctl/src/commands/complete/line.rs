@@ -43,7 +43,10 @@ pub fn asked(root: &Command, line: &str) -> Option<Asked> {
     // Variables may be set before the program.
     let mut before = before.iter().skip_while(|word| word.contains('='));
     before.next()?;
-    let (mut command, mut option, mut operands, mut only_operands) = (root, None::<&Arg>, 0, false);
+    let mut command = root;
+    let mut option = None::<&Arg>;
+    let mut operands = 0;
+    let mut only_operands = false;
     let mut shuckle = None;
     for word in before {
         if let Some(option) = option.take() {
@@ -132,7 +135,9 @@ fn kind_of(command: &Command, argument: &Arg, at: usize) -> Option<Kind> {
 
 /// The words of a line without their quotes, as shells split it. The last one is what the line ends with, perhaps nothing.
 pub fn words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut letters = line.chars().peekable();
     while let Some(letter) = letters.next() {
         if quote.is_none() && letter.is_ascii_whitespace() {
@@ -254,8 +259,8 @@ mod tests {
         while let Some(command) = waiting.pop() {
             waiting.extend(command.get_subcommands());
             for argument in command.get_arguments() {
-                let (kind, about) =
-                    (kind_of(command, argument, 0), format!("{} {argument}", command.get_name()));
+                let kind = kind_of(command, argument, 0);
+                let about = format!("{} {argument}", command.get_name());
                 if argument.get_value_parser().type_id() == TypeId::of::<ClusterPath>() {
                     assert!(matches!(kind, Some(Kind::Path | Kind::Deleted)), "{about}: {kind:?}");
                     paths += 1;

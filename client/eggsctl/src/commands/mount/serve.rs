@@ -27,8 +27,10 @@ async fn log_progress(client: Client, every: u64) {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         let all = client.metrics();
-        let (from_cache, from_peers, from_cluster, written) =
-            (all.cache.hit_bytes, all.cache.peer_bytes, all.block_bytes_read, all.block_bytes_written);
+        let from_cache = all.cache.hit_bytes;
+        let from_peers = all.cache.peer_bytes;
+        let from_cluster = all.block_bytes_read;
+        let written = all.block_bytes_written;
         let steps = ((from_cache + from_peers + from_cluster) / every, written / every);
         if std::mem::replace(&mut logged, steps) != steps {
             tracing::info!(from_cache, from_peers, from_cluster, written, "progress");

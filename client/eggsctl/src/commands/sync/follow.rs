@@ -61,7 +61,8 @@ async fn is_confirmed(error: &Error) -> Outcome<bool> {
 fn print(out: &Out, round: &Round) -> Outcome {
     let Round { at, snapshot, moved, synced, .. } = round;
     copies::print_remarks(out, &synced.copied);
-    let (files, bytes) = (count(synced.copied.files, "file", "files"), size(synced.copied.bytes));
+    let files = count(synced.copied.files, "file", "files");
+    let bytes = size(synced.copied.bytes);
     out.line(format_args!(
         "{}: {files} ({bytes}) copied, {moved} moved, {} removed; snapshot {snapshot}",
         times::readable(*at),

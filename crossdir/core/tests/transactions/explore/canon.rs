@@ -61,7 +61,8 @@ impl Canon {
 
     pub fn rewrite(&self, text: &str, to: &mut String) {
         let bytes = text.as_bytes();
-        let (mut at, mut copied) = (0, 0);
+        let mut at = 0;
+        let mut copied = 0;
         // All times and tags begin with the digit 1.
         while let Some(found) = bytes[at..].iter().position(|&byte| byte == b'1') {
             at += found;

@@ -41,7 +41,8 @@ pub fn instant(state: &State) {
         );
     }
     for inode in state.calls.iter().flat_map(|call| moved(&call.op)) {
-        let (mut sure, mut perhaps) = (0, 0);
+        let mut sure = 0;
+        let mut perhaps = 0;
         for edge in edges.values() {
             match sees(state, edge) {
                 Sight::Is(target) => sure += usize::from(target == inode.0),

@@ -40,7 +40,9 @@ pub fn write(op: &Op, alone: bool) -> Option<(ShardId, pb::WriteOp)> {
 fn on_one_shard(op: &Op) -> (u64, write_op::Op) {
     match op.clone() {
         Op::Mkdir(op) => {
-            let (parent, names, attributes) = (op.parent, vec![op.name], op.attributes);
+            let parent = op.parent;
+            let names = vec![op.name];
+            let attributes = op.attributes;
             let mkdir = pb::LocalMkdir { parent, names, attributes, more: op.more, ..Default::default() };
             (parent, write_op::Op::LocalMkdir(mkdir))
         }

@@ -288,7 +288,8 @@ impl State {
 
     fn beginnings(&self) -> impl Iterator<Item = Action> {
         let can_begin = |n: &usize| {
-            let (call, before) = (&self.calls[*n], &self.calls[..*n]);
+            let call = &self.calls[*n];
+            let before = &self.calls[..*n];
             // If two calls are the same, their order makes no difference.
             let same = |other: &Call| other.op == call.op && other.alone == call.alone;
             let waits = before.iter().any(|other| !other.has_begun() && (self.left.in_order || same(other)));
@@ -528,7 +529,8 @@ impl State {
     fn input_replaced(&mut self, input: Input, clock: u64) {
         let Some(replaced) = &mut self.replaced else { return };
         replaced.clock = replaced.clock.max(clock);
-        let (clock, outputs) = (replaced.clock, replaced.driver.step(input, Time(self.now)));
+        let clock = replaced.clock;
+        let outputs = replaced.driver.step(input, Time(self.now));
         replaced.canon = Rc::new(Canon::of(&replaced.driver.driver, self.now));
         for output in outputs {
             match output {
@@ -546,7 +548,8 @@ impl State {
     fn crash(&mut self) {
         self.left.crashes -= 1;
         if self.left.lives_on {
-            let (clock, canon) = (self.clock, self.canon.clone());
+            let clock = self.clock;
+            let canon = self.canon.clone();
             self.messages.retain(|message| !message.stale);
             self.replaced = Some(Replaced { driver: self.driver.clone(), clock, canon });
         } else {

@@ -28,7 +28,9 @@ pub fn plant() -> (Tree, Vec<Operation>) {
     state.rehash();
     let edges = tables::edges(&state.shards);
     let file = |directory, name| edges[&(directory, bytes::Bytes::from_static(name))].target;
-    let (f, g, k) = (file(a, b"f"), file(b, b"g"), file(c, b"k"));
+    let f = file(a, b"f");
+    let g = file(b, b"g");
+    let k = file(c, b"k");
     run(&mut state, rmdir(a, b"d", d), ShardId(0));
     // The coordinator purges files of other shards only.
     run(&mut state, rename((c, b"k"), k, (e, b"k"), Refuse), ShardId(0));
@@ -40,7 +42,8 @@ pub fn plant() -> (Tree, Vec<Operation>) {
             dead.iter().find(|(_, row)| row.owned && row.target == inode).expect("a death");
         *died_at
     };
-    let (died_at, k_died_at) = (death(d), death(k));
+    let died_at = death(d);
+    let k_died_at = death(k);
     // The clients of these have the choice.
     let choices = [
         ("mkdir /a/x", mkdir(a, b"x")),

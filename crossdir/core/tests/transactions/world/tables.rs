@@ -158,7 +158,8 @@ pub fn removing(shards: &Shards) -> BTreeSet<u64> {
 /// Checks XD-11 from outside when no message is on its way: every living directory has one name, in its owner, and
 /// leads to the root; nothing is locked or remembered; `check` finds nothing.
 pub fn check(coordinator: &Group<CrossdirMachine>, shards: &Shards) {
-    let (edges, owners) = (edges(shards), owners(shards));
+    let edges = edges(shards);
+    let owners = owners(shards);
     let mut names: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for ((directory, name), edge) in &edges {
         assert_eq!(edge.transaction, 0, "{name:?} is locked for ever");

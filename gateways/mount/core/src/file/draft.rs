@@ -252,7 +252,8 @@ impl Draft {
         let written = self.written_end();
         // What was written inside may be behind the end now.
         self.is_appended &= written <= below;
-        let (end, has_moved) = (written.max(below), !appended.is_empty());
+        let end = written.max(below);
+        let has_moved = !appended.is_empty();
         self.pieces.extend(appended.into_iter().map(|(start, piece)| {
             (start - before + end, Piece { end: piece.end - before + end, source: piece.source })
         }));
@@ -289,7 +290,9 @@ impl Draft {
             return;
         }
         self.cut(range.clone());
-        let (mut start, mut end, mut first) = (range.start, range.end, source);
+        let mut start = range.start;
+        let mut end = range.end;
+        let mut first = source;
         if let Some((&before, piece)) = self.pieces.range(..range.start).next_back()
             && piece.end == range.start
             && piece.source.after(range.start - before) == source
@@ -329,7 +332,8 @@ impl Draft {
     fn pieces_in(&self, range: Range<u64>) -> impl Iterator<Item = Part> {
         let first = self.pieces.range(..=range.start).next_back().map_or(range.start, |(&start, _)| start);
         self.pieces.range(first..range.end).filter_map(move |(&start, piece)| {
-            let (from, to) = (start.max(range.start), piece.end.min(range.end));
+            let from = start.max(range.start);
+            let to = piece.end.min(range.end);
             (from < to).then(|| Part { range: from..to, source: piece.source.after(from - start) })
         })
     }

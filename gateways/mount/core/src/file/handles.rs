@@ -364,7 +364,8 @@ mod tests {
     fn who_closes_decides() {
         let itself = Opener { creates: true, ..Opener::default() };
         let appends = Opener { appends: true, ..Opener::default() };
-        let (kept, lost) = ((Close::Publish, Left::Nothing), (Close::Later, Left::Ruins));
+        let kept = (Close::Publish, Left::Nothing);
+        let lost = (Close::Later, Left::Ruins);
         for (opener, is_redirected, stopped, died) in
             [(itself, false, lost, lost), (itself, true, kept, lost), (appends, false, kept, kept)]
         {

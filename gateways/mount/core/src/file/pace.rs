@@ -34,8 +34,8 @@ pub enum Shape {
 
 impl Shape {
     pub fn of(data: &[u8]) -> Shape {
-        let (start, is_cut) =
-            (&data[..data.len().min(BUFFER_BYTES)], data.len().is_multiple_of(SECTOR_BYTES));
+        let start = &data[..data.len().min(BUFFER_BYTES)];
+        let is_cut = data.len().is_multiple_of(SECTOR_BYTES);
         let ends_line = !is_cut && matches!(data.last(), Some(b'\n' | b'\r'));
         let is_large = data.len() > BUFFER_BYTES;
         if is_large && !ends_line {

@@ -150,7 +150,8 @@ impl Iterator for Steps<'_> {
 pub fn fetches(parts: &[Part]) -> Vec<Fetch> {
     let mut fetches: Vec<Fetch> = Vec::new();
     for part in parts.iter().filter(|part| part.source.origin != Origin::Zeros) {
-        let (origin, start) = (part.source.origin, part.source.at);
+        let origin = part.source.origin;
+        let start = part.source.at;
         let end = start + (part.range.end - part.range.start);
         let near = |fetch: &&mut Fetch| {
             fetch.origin == origin && fetch.range.start <= start && end - fetch.range.start <= WINDOW_BYTES

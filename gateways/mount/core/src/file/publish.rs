@@ -248,7 +248,8 @@ impl Layers {
             }
             Target::NewStream | Target::Stream => Origin::Stream,
         };
-        let (source, end) = (Source { origin, at: range.start }, range.end);
+        let source = Source { origin, at: range.start };
+        let end = range.end;
         self.draft.write(range, source, appends);
         if target == Target::NewStream {
             (self.stream, self.streamed, self.is_stream_stale) = (Stream::Open, 0, false);

@@ -127,7 +127,8 @@ impl Names {
 
     /// Of two names that were renamed, takes along those that are hard links.
     pub(super) fn rename_links(&mut self, from: &NameInDir, to: &NameInDir, how: Renaming) {
-        let (moved, other) = (self.nodes.take_link(from), self.nodes.take_link(to));
+        let moved = self.nodes.take_link(from);
+        let other = self.nodes.take_link(to);
         for (id, old, new) in [(moved, from, to), (other.filter(|_| how == Renaming::Exchange), to, from)] {
             let Some(id) = id else { continue };
             self.nodes.add_link(id, new.clone());

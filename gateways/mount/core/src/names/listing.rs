@@ -217,14 +217,16 @@ impl Names {
             return self.list_kept(handle, wanted);
         }
         listing.gathered = Some(Gathered::new(stamp));
-        let (directory, after) = (listing.directory, Bytes::new());
+        let directory = listing.directory;
+        let after = Bytes::new();
         Ok(Next::Ask(Call::List { view: View::Now, directory, after, first: FIRST, plus: wanted.plus }))
     }
 
     /// The kernel always wants attributes with its first request. That gets only `.` and `..`, so the next one shows what the program needs.
     fn list_kept(&mut self, handle: HandleId, wanted: Wanted) -> Decision {
         let listing = self.listings.get(&handle).ok_or(Errno::BADF)?;
-        let (mut names, mut room) = (Vec::new(), Room::of(wanted));
+        let mut names = Vec::new();
+        let mut room = Room::of(wanted);
         names.extend(self.dots(listing.node, wanted, &mut room));
         let skipped = usize::try_from(wanted.offset.saturating_sub(FIRST)).unwrap_or(usize::MAX);
         let entries = listing.kept.as_deref().filter(|_| !wanted.plus).and_then(|kept| kept.get(skipped..));
@@ -246,7 +248,9 @@ impl Names {
     fn dots(&self, directory: NodeId, wanted: Wanted, room: &mut Room) -> Vec<Named> {
         let dots = (0..FIRST).zip(DOTS).filter(|(number, name)| *number >= wanted.offset && room.takes(name));
         let named = |(number, name)| {
-            let (name, node, offset) = (Bytes::from_static(name), self.dot(directory, number), number + 1);
+            let name = Bytes::from_static(name);
+            let node = self.dot(directory, number);
+            let offset = number + 1;
             Named { name, node, kind: InodeType::Directory, special_file: None, offset, entry: None }
         };
         dots.map(named).collect()
@@ -270,7 +274,8 @@ impl Names {
         let (after, first) = match listing.find(number, wanted.plus) {
             None => listing.before(number),
             Some(at) => {
-                let (end, ended) = (listing.first + listing.page.entries.len() as u64, listing.page.ended);
+                let end = listing.first + listing.page.entries.len() as u64;
+                let ended = listing.page.ended;
                 let names = self.names_from(handle, at, wanted);
                 if ended || !names.is_empty() {
                     return Ok(Next::Reply(Reply::Names(names)));
@@ -329,8 +334,10 @@ impl Names {
         let mut names = Vec::new();
         let Some(listing) = self.listings.get_mut(&handle) else { return names };
         // Taken out, since entries change the nodes.
-        let (page, node, first, asked) =
-            (std::mem::take(&mut listing.page), listing.node, listing.first, listing.asked);
+        let page = std::mem::take(&mut listing.page);
+        let node = listing.node;
+        let first = listing.first;
+        let asked = listing.asked;
         let mut room = Room::of(wanted);
         names.extend(self.dots(node, wanted, &mut room));
         for (listed, offset) in page.entries.iter().zip(first + 1..).skip(at) {
@@ -368,12 +375,15 @@ impl Names {
 
     fn named_snapshot(&mut self, listed: &Listed, past: Past, offset: u64) -> Named {
         let entry = self.past_root(top(&[b"snapshots", &listed.name]), past);
-        let (name, node, kind) = (listed.name.clone(), entry.shown.node, InodeType::Directory);
+        let name = listed.name.clone();
+        let node = entry.shown.node;
+        let kind = InodeType::Directory;
         Named { name, node, kind, special_file: None, offset, entry: Some(entry) }
     }
 
     fn named(&mut self, directory: NodeId, listed: &Listed, offset: u64, plus: bool, asked: u64) -> Named {
-        let (name, special_file) = (listed.name.clone(), listed.inode.special_file());
+        let name = listed.name.clone();
+        let special_file = listed.inode.special_file();
         let (view, inode) = self.directory(directory).unwrap_or((View::Now, InodeId::NULL));
         if let (true, Some(found)) = (plus, listed.found.clone()) {
             let kind = found.attributes.kind;

@@ -83,7 +83,8 @@ impl Names {
 
     /// A file with hard links has the family of the name by which the handle was opened.
     pub fn lockable_through(&self, id: NodeId, handle: HandleId) -> Option<Lockable> {
-        let (file, link) = (self.lockable(id)?, self.opened.get(&handle).and_then(|open| open.link.as_ref()));
+        let file = self.lockable(id)?;
+        let link = self.opened.get(&handle).and_then(|open| open.link.as_ref());
         Some(Lockable { family: file.family.map(|family| link.map_or(family, Family::of)), ..file })
     }
 
@@ -146,7 +147,8 @@ impl Names {
         self.locked.granted = self.changes;
         self.nearby = super::Nearby::default();
         self.walk.interrupt();
-        let (named, believed) = (std::mem::take(&mut self.nodes.named), self.settings.believed);
+        let named = std::mem::take(&mut self.nodes.named);
+        let believed = self.settings.believed;
         let doubt = |id| {
             let node = self.nodes.get_mut(id).filter(|node| node.view == View::Now)?;
             node.known_until = Duration::ZERO;

@@ -49,7 +49,8 @@ impl Names {
                 self.have_looked_up((*view, place), (*thread, open), question.asked, answer)
             }
             Call::Nearby { directory, asked_at, .. } => {
-                let (view, place) = (View::Now, NameInDir { directory: *directory, name: name.clone() });
+                let view = View::Now;
+                let place = NameInDir { directory: *directory, name: name.clone() };
                 match self.have_nearby(&place, (*asked_at, question.asked), answer) {
                     Some(answer) => {
                         self.have_looked_up((view, &place), (*thread, None), question.asked, answer)
@@ -79,7 +80,8 @@ impl Names {
         }
         match answer {
             Ok(Answer::Found(found) | Answer::Opened(found)) => {
-                let (version, is_file) = (found.attributes.inode, found.attributes.is_file());
+                let version = found.attributes.inode;
+                let is_file = found.attributes.is_file();
                 let is_moved = view == View::Now && self.may_fool_rename(thread, place, &found.attributes);
                 let mut entry = self.seen((view, place.clone()), found, asked, self.now);
                 match open {

@@ -136,7 +136,8 @@ impl Names {
             }
             return Some(Ok(Next::Reply(Reply::Entry(entry))));
         }
-        let (directory, after) = (place.directory, just_before(&place.name));
+        let directory = place.directory;
+        let after = just_before(&place.name);
         let asks = !answers_for.is_zero() && self.nearby.asks(place, self.now);
         asks.then(|| Ok(Next::Ask(Call::Nearby { directory, after, asked_at: self.now })))
     }
@@ -147,7 +148,8 @@ impl Names {
         let (found, page) = pages
             .iter()
             .find_map(|page| Some((page.entries[page.find(&place.name)?].found.clone()?, page)))?;
-        let (asked_at, asked) = (page.asked_at, page.asked);
+        let asked_at = page.asked_at;
+        let asked = page.asked;
         let nodes = [self.nodes.of_inode(View::Now, found.attributes.inode), self.nodes.at(View::Now, place)];
         let mut nodes = nodes.into_iter().flatten().filter_map(|node| self.nodes.get(node));
         let believed = self.settings.believed;

@@ -85,7 +85,8 @@ impl Names {
         (to, new_name): &(NodeId, Bytes),
         how: Renaming,
     ) -> Decision {
-        let (from, to) = (self.place_to_change(*from, name)?, self.place_to_change(*to, new_name)?);
+        let from = self.place_to_change(*from, name)?;
+        let to = self.place_to_change(*to, new_name)?;
         let known = self.nodes.at(View::Now, &from).and_then(|node| self.nodes.get(node)).map(Node::inode);
         Ok(Next::Ask(Call::Rename { from, known, to, how }))
     }

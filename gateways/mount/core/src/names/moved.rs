@@ -43,7 +43,8 @@ impl Names {
         let Some(id) = self.nodes.of_inode(View::Now, found.inode).filter(|_| found.links.is_none()) else {
             return false;
         };
-        let (moved, now) = (&mut self.moved, self.now);
+        let moved = &mut self.moved;
+        let now = self.now;
         moved.nodes.retain(|_, at| now < *at + CALL_MAX);
         moved.refused.retain(|_, at| now < *at + CALL_MAX);
         let former = self.nodes.get(id).and_then(|node| node.place.as_ref());

@@ -192,7 +192,8 @@ impl Nodes {
     /// The root stands for the directory that has the mounted path now.
     pub fn move_root(&mut self, found: InodeInfo, asked: u64, until: Duration) {
         let Some(root) = self.nodes.get_mut(&NodeId::ROOT) else { return };
-        let (before, after) = (root.inode(), found.attributes.inode);
+        let before = root.inode();
+        let after = found.attributes.inode;
         if before != after {
             // What was changed here was the directory before.
             root.changed = 0;
@@ -204,7 +205,8 @@ impl Nodes {
     /// A directory stands for another inode from now on, whose attributes are not known yet.
     pub fn set_inode(&mut self, id: NodeId, inode: InodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        let (view, before) = (node.view, node.inode());
+        let view = node.view;
+        let before = node.inode();
         (node.attributes.inode, node.known_until) = (inode, Duration::ZERO);
         self.stand_for(id, view, before, inode);
     }
@@ -338,7 +340,8 @@ impl Nodes {
     /// Lets a node stand for the version that now has its place, if it can: nobody has the one before open.
     fn moves_on(&mut self, id: NodeId, to: &Attributes) -> bool {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
-        let (view, before) = (node.view, node.inode());
+        let view = node.view;
+        let before = node.inode();
         let is_free = node.handles == 0 && !node.removed;
         if !node.is_same_file(to) || !is_free || self.by_inode.contains_key(&(view, to.inode)) {
             return false;
@@ -365,7 +368,9 @@ impl Nodes {
     /// Takes in how a file is now that is open for writing, or has moved on while open. `change`: the number of this change.
     pub fn written(&mut self, id: NodeId, found: InodeInfo, change: u64) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        let (view, before, after) = (node.view, node.inode(), found.attributes.inode);
+        let view = node.view;
+        let before = node.inode();
+        let after = found.attributes.inode;
         // The kernel has the pages that were written.
         node.pages = node.pages.map(|pages| if pages == before { after } else { pages });
         let attributes =
@@ -402,7 +407,8 @@ impl Nodes {
 
     /// Takes in a directory that the kernel got from a former process, unless it has a node by now.
     pub fn adopt(&mut self, id: NodeId, found: InodeInfo, place: Option<NameInDir>) {
-        let (view, inode) = (self.view, found.attributes.inode);
+        let view = self.view;
+        let inode = found.attributes.inode;
         if self.nodes.contains_key(&id) || self.of_inode(view, inode).is_some() {
             return;
         }
@@ -419,7 +425,8 @@ impl Nodes {
         if node.place == place {
             return;
         }
-        let (view, before) = (node.view, node.set_place(place.clone()));
+        let view = node.view;
+        let before = node.set_place(place.clone());
         if let Some(before) = before {
             self.by_place.remove(&(view, before));
         }
@@ -462,7 +469,8 @@ impl Nodes {
     pub fn add_link(&mut self, id: NodeId, name: NameInDir) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.links.retain(|known| *known != name);
-        let (view, kept) = (node.view, if node.handles == 0 { 0 } else { LINKS_MAX - 1 });
+        let view = node.view;
+        let kept = if node.handles == 0 { 0 } else { LINKS_MAX - 1 };
         self.forget_links(id, kept);
         self.note_sighting(id, &name);
         self.by_link.insert((view, name.clone()), id);
@@ -573,7 +581,8 @@ impl Nodes {
 
     /// The path of a node below the mountpoint, for people. `…` stands for directories whose names are not known.
     pub fn path(&self, id: NodeId) -> String {
-        let (mut names, mut here) = (Vec::new(), self.nodes.get(&id));
+        let mut names = Vec::new();
+        let mut here = self.nodes.get(&id);
         while let Some((node, place)) = here.and_then(|node| Some((node, node.name()?))) {
             names.push(String::from_utf8_lossy(&place.name).into_owned());
             here = self.of_inode(node.view, place.directory).and_then(|parent| self.nodes.get(&parent));

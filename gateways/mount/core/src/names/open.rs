@@ -143,7 +143,8 @@ impl Names {
         }
         if !is_same && !is_older && place.is_none() && node.following.is_some() {
             // The node has followed its file meanwhile.
-            let (view, inode) = (node.view, node.inode());
+            let view = node.view;
+            let inode = node.inode();
             self.outputs.push(Output::Close(handle));
             return Ok(Next::Ask(Call::Open { view, place: None, inode, handle: self.next_handle() }));
         }
@@ -200,7 +201,8 @@ impl Names {
     ) -> Decision {
         self.outputs.push(Output::Close(handle));
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
-        let (view, inode) = (node.view, node.inode());
+        let view = node.view;
+        let inode = node.inode();
         let Some(asked) = asked else { return Err(Errno::STALE) };
         let is_second = self.is_opened_again(how.thread, asked);
         self.refused.remove(&how.thread);

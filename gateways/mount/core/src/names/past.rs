@@ -67,7 +67,8 @@ impl Names {
 
     /// The cluster has said what a name leads to. `time`: now, in the cluster.
     pub(super) fn have_past(&mut self, call: &Call, thread: u32, (past, time): (Past, Time)) -> Decision {
-        let (place, instants) = (place_of(call)?, &mut self.instants.0);
+        let place = place_of(call)?;
+        let instants = &mut self.instants.0;
         if instants.len() >= INSTANTS_MAX {
             instants.retain(|_, kept| kept.is_in_use(self.now));
         }

@@ -29,7 +29,8 @@ impl Names {
         let place = Some(self.place_to_change(parent, &Bytes::new())?);
         let mut found = new_inode(UNPUBLISHED, &New::File, self.inherit(parent, &New::File, by)?, at);
         found.attributes.identity = identity;
-        let (node, handle) = (self.nodes.unnamed(found), self.next_handle());
+        let node = self.nodes.unnamed(found);
+        let handle = self.next_handle();
         self.begin_open(node, handle, true);
         let file = Writable { place, ..self.nodes.writable(node).ok_or(Errno::STALE)? };
         Ok(Next::Ask(Call::Write { file, handle, how, is_new: true }))

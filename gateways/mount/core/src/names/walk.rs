@@ -61,7 +61,9 @@ impl Walk {
 impl Names {
     /// Begins a listing of the present. `None`: it asks for its directory alone.
     pub(super) fn enter(&mut self, directory: InodeId, handle: HandleId, wanted: Wanted) -> Option<Decision> {
-        let (walk, now, answers_for) = (&mut self.walk, self.now, self.settings.believed.min(ANSWERS_FOR));
+        let walk = &mut self.walk;
+        let now = self.now;
+        let answers_for = self.settings.believed.min(ANSWERS_FOR);
         let at = walk.found.iter().rposition(|found| *found == directory);
         if at.is_none() || walk.changes != self.changes || now >= walk.entered_at + answers_for {
             walk.interrupt();
@@ -77,7 +79,8 @@ impl Names {
         walk.points = POINTS_MAX.min(walk.points + if page.is_some() { 2 * PAGE_POINTS } else { 1 });
         if let Some((page, asked_at)) = page {
             self.listings.get_mut(&handle)?.age = now.saturating_sub(asked_at);
-            let (request, call) = (Request::List { handle, wanted }, first_page(directory));
+            let request = Request::List { handle, wanted };
+            let call = first_page(directory);
             let question = Question { request, call, asked: self.changes, asked_at, held: None };
             return Some(self.check_after(&question, Ok(Answer::Page(page))));
         }

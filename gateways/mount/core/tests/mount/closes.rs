@@ -73,7 +73,8 @@ fn a_close_does_not_publish_what_another_program_still_writes() {
     let to = core.place(0, 5, WriteKind::AtOffset).unwrap();
     assert!(core.step(Event::Wrote { handle: writer, to, shape: Shape::Record }).is_empty());
     let mut flush = |handle, n| {
-        let (request, closer) = (RequestId(n), Some(Closer::DONE));
+        let request = RequestId(n);
+        let closer = Some(Closer::DONE);
         core.step(Event::Flushed { request, handle, closer })
     };
     assert_eq!(flush(other, 1), [Output::Reply { request: RequestId(1), result: Ok(()) }]);
@@ -252,7 +253,8 @@ fn a_file_without_a_name_is_published_only_when_it_gets_one_that_is_free() {
     quietly(&mut core, Event::Opened { handle: FILE, opener });
     let to = core.place(0, 5, WriteKind::AtOffset).unwrap();
     quietly(&mut core, Event::Wrote { handle: FILE, to, shape: Shape::Record });
-    let (request, taken) = (RequestId(3), Errno::EXIST);
+    let request = RequestId(3);
+    let taken = Errno::EXIST;
     for (end, result) in [(Event::Refused(taken), Err(taken)), (Event::Published(version(1, 5)), Ok(()))] {
         assert_eq!(core.step(Event::Synced { request }), [Output::Reply { request, result: Ok(()) }]);
         assert!(publishes(&core.step(Event::Named { request })));
@@ -281,7 +283,10 @@ fn shown(core: &mut FileCore, rounds: &[&[&[u8]]]) -> String {
 #[test]
 fn output_is_shown_while_it_grows_and_a_copy_is_not() {
     let text = LINE.repeat(2000);
-    let (buffer, block, packet, record) = (&text[..4096], &text[..16384], &[1; 1448][..], &[1; 60][..]);
+    let buffer = &text[..4096];
+    let block = &text[..16384];
+    let packet = &[1; 1448][..];
+    let record = &[1; 60][..];
     let new = |rounds: &[&[&[u8]]]| shown(&mut emptied(None, RULES), rounds);
     assert_eq!(new(&[&[], &[LINE], &[], &[LINE; 20_000]]), "-+-+", "lines");
     assert_eq!(new(&[&[&[b'x'; 1000][..], b"\n"].repeat(200)]), "+", "lines in two writes");
@@ -313,7 +318,9 @@ fn output_replaces_older_contents_for_good_only_if_it_keeps_growing_or_is_saved(
     assert_eq!(core.size(), 9);
     assert!(!publishes(&core.step(changed(true))), "another mount has saved the file since");
 
-    let (mut grown, mut synced, mut closed) = (previewed(), previewed(), previewed());
+    let mut grown = previewed();
+    let mut synced = previewed();
+    let mut closed = previewed();
     assert_eq!(shown(&mut grown, &[&[LINE]]), "+");
     let _ = synced.step(Event::Synced { request: RequestId(3) });
     let _ = close(&mut closed, RequestId(3), Closer::DONE);

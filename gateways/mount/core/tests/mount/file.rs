@@ -228,7 +228,8 @@ impl Mount {
         let base = cluster.contents(self.core.version().map(|version| version.inode));
         let mut bytes = Vec::new();
         for part in parts {
-            let (at, length) = (part.source.at as usize, (part.range.end - part.range.start) as usize);
+            let at = part.source.at as usize;
+            let length = (part.range.end - part.range.start) as usize;
             match part.source.origin {
                 Origin::Base => bytes.extend(&base[at..at + length]),
                 Origin::Zeros => bytes.resize(bytes.len() + length, 0),
@@ -442,7 +443,8 @@ impl Mount {
 
     /// Copies from the middle of another version.
     fn borrow(&mut self, n: usize, start: u64, length: u64) {
-        let (range, at) = (start..start + length, self.made % 5);
+        let range = start..start + length;
+        let at = self.made % 5;
         let Some(stage) = self.ask(|core| core.prepare_borrow(&range)) else { return };
         let version: Vec<u8> = (0..20).map(|n| (self.made + n) as u8).collect();
         *self.stage(stage) = version.iter().copied().map(Some).collect();
@@ -469,7 +471,8 @@ impl Mount {
         {
             handle.is_redirected |= !handle.has_written;
         }
-        let (handle, request) = (handle.id, self.request(Request::Close(self.made)));
+        let handle = handle.id;
+        let request = self.request(Request::Close(self.made));
         self.step(Event::Flushed { request, handle, closer });
     }
 
@@ -653,7 +656,8 @@ impl World {
         }
         let n = self.random.below(self.mounts[m].handles.len() as u64) as usize;
         let handle = self.mounts[m].handles[n];
-        let (offset, length) = (self.random.below(OFFSETS), 1 + self.random.below(8));
+        let offset = self.random.below(OFFSETS);
+        let length = 1 + self.random.below(8);
         match self.random.below(17) {
             0..=6 if handle.opener.writes => {
                 let byte = b'a' + (self.opened % 26) as u8;
@@ -685,7 +689,8 @@ impl World {
                 mount.step(Event::Synced { request });
             }
             12 => {
-                let (since, shares) = (Duration::from_secs(60 * (length % 2)), self.random.one_in(2));
+                let since = Duration::from_secs(60 * (length % 2));
+                let shares = self.random.one_in(2);
                 self.mounts[m].step(Event::LogsDue { since, shares });
             }
             13 => self.rename_or_unlink(m),

@@ -73,7 +73,8 @@ impl Host {
 
     /// Returns the answer that comes without any job.
     fn ask(&mut self, owner: u64, action: Action, range: Range) -> Option<Answer> {
-        let (node, handle) = (NodeId(self.node), HandleId(owner));
+        let node = NodeId(self.node);
+        let handle = HandleId(owner);
         self.step(Event::Asked(
             RequestId(owner),
             LockCall { action, range, owner: LockOwner(owner), pid: 1, node, handle },
@@ -192,7 +193,8 @@ fn a_request_without_an_answer_is_undone() {
 
 #[test]
 fn a_circle_of_waiters_is_refused() {
-    let (mut host, byte) = (Host::default(), |n| range(n, n, Exclusive));
+    let mut host = Host::default();
+    let byte = |n| range(n, n, Exclusive);
     (0..3).for_each(|n| assert_eq!(host.call(n, Wait, byte(n)), GRANTED));
     (0..2).for_each(|n| assert_eq!(host.call(n, Wait, byte(n + 1)), None));
     assert_eq!(host.call(2, Wait, byte(0)), Some(Err(Errno::DEADLK)));
@@ -217,7 +219,8 @@ fn nothing_is_granted_under_a_lease_that_is_in_doubt_or_lost() {
 
 #[test]
 fn shared_memory_stays_on_one_host() {
-    let (probe, stay) = (range(3, 3, Exclusive), range(3, 3, Shared));
+    let probe = range(3, 3, Exclusive);
+    let stay = range(3, 3, Shared);
     let mut host = Host::default();
     assert_eq!((host.call(1, Try, probe), host.call(1, Try, stay)), (GRANTED, GRANTED));
     assert!(matches!(host.call(2, Test, probe), Some(Ok(Some(_)))));
@@ -235,9 +238,11 @@ proptest! {
     fn ranges_split_and_merge_as_single_bytes_do(
         calls in prop::collection::vec((0..3usize, 0..3usize, 0..BYTES - 1, 1..6usize, any::<bool>()), 1..40),
     ) {
-        let (mut host, mut table) = (Host::default(), [[None; 3]; BYTES]);
+        let mut host = Host::default();
+        let mut table = [[None; 3]; BYTES];
         for (owner, mode, first, more, rests) in calls {
-            let (mode, last) = ([None, Some(Shared), Some(Exclusive)][mode], (first + more).min(BYTES - 1));
+            let mode = [None, Some(Shared), Some(Exclusive)][mode];
+            let last = (first + more).min(BYTES - 1);
             let is_blocked = mode.is_some() && table[first..=last].iter().any(|byte| {
                 (0..3).any(|other| other != owner && byte[other].is_some() && byte[other].max(mode) == Some(Exclusive))
             });

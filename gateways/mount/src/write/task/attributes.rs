@@ -37,7 +37,8 @@ impl Task {
         {
             return reply(answer, Err(errno(&error)));
         }
-        let (client, version) = (&self.shared.client, self.sources.base.inode);
+        let client = &self.shared.client;
+        let version = self.sources.base.inode;
         // A note about the new contents, as from `cp -a`, would be wrong on the version that they replace.
         let is_note = changes.set_xattrs.iter().any(|(name, _)| Property::of_xattr(name) == Property::Note);
         let is_for_next = is_note && self.core.is_changed();

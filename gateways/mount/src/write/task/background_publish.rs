@@ -24,7 +24,8 @@ pub(super) type Timer = BoxFuture<'static, bool>;
 
 impl Task {
     pub(super) fn timer(&self, time: Duration) -> Timer {
-        let (shared, directory) = (Arc::clone(&self.shared), self.place.directory);
+        let shared = Arc::clone(&self.shared);
+        let directory = self.place.directory;
         let timer = async move {
             sleep(time).await;
             shared.directory(directory).await.is_ok_and(|directory| directory.shares_contents())

@@ -98,7 +98,8 @@ impl Task {
             Err(Unwritten::Blocked) => {
                 self.blocked.writes.push(write);
                 if self.blocked.stream.is_none() {
-                    let (shared, moved) = (Arc::clone(&self.shared), self.moved.clone());
+                    let shared = Arc::clone(&self.shared);
+                    let moved = self.moved.clone();
                     self.blocked.stream = Some(async move { shared.next_stream(&moved).await }.boxed());
                 }
             }

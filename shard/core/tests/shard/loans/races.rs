@@ -58,10 +58,12 @@ impl World {
     }
 
     fn begin(&mut self, n: usize) {
-        let (side, own) = (n % 2, [n as u8]);
+        let side = n % 2;
+        let own = [n as u8];
         let eden = eden(self.shards[side].ok(start(self.directories[side], Some(inline_span(0, &own)))));
         let Some(at) = pick(&self.files, n).filter(|_| n > 32) else { return self.link(&eden, own.to_vec()) };
-        let (lender, contents) = (self.files[at].0, [&self.files[at].1, &own[..]].concat());
+        let lender = self.files[at].0;
+        let contents = [&self.files[at].1, &own[..]].concat();
         self.shards[side].ok(extend(&eden, &[lender], None));
         self.sent.push(Sent::Lend(pb::Loan { lender, borrower: eden.file }));
         self.writers.push(Writer { eden, lender, contents, has_pieces: false });
@@ -79,7 +81,8 @@ impl World {
     }
 
     fn link(&mut self, eden: &pb::EdenReply, contents: Vec<u8>) {
-        let (file, directory) = (eden.file, self.directories[side_of(eden.file)]);
+        let file = eden.file;
+        let directory = self.directories[side_of(eden.file)];
         let Op::LinkEden(op) = publish(eden, None, &file.to_string(), contents.len() as u64, crc(&contents))
         else {
             unreachable!()

@@ -46,7 +46,8 @@ impl World {
     pub(super) fn exchange(&mut self, directory: u64, one: &'static str, other: &'static str) {
         let both = self.model.living(directory, one);
         let both = both.and_then(|first| Ok((first, self.model.living(directory, other)?)));
-        let (name, other_name) = (one.into(), other.into());
+        let name = one.into();
+        let other_name = other.into();
         let (time, answer) =
             self.shard.one(Op::Exchange(pb::Exchange { directory, name, other_name, ..Default::default() }));
         let (first, second) = match both {
@@ -91,7 +92,8 @@ impl World {
         let mut bytes = Vec::new();
         let mut certify = None;
         for kind in spans {
-            let (offset, size) = (bytes.len() as u64, 3 + u32::from(*kind));
+            let offset = bytes.len() as u64;
+            let size = 3 + u32::from(*kind);
             let new = match kind {
                 0 => vec![0; size as usize],
                 kind => vec![*kind; size as usize],

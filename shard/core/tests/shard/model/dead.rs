@@ -28,7 +28,8 @@ impl World {
         let owns = if owned { Ok(()) } else { Err(ShardError::NotOwned) };
         let alive = self.model.alive(to);
         let free = |model: &Model| model.replaceable(to, new, is_directory, false);
-        let (directory, name) = (from, bytes::Bytes::from_static(old.as_bytes()));
+        let directory = from;
+        let name = bytes::Bytes::from_static(old.as_bytes());
         let new_name = bytes::Bytes::from_static(new.as_bytes());
         if is_directory {
             let revive = pb::ReviveDirectory { transaction, directory: target, owner: to };
@@ -75,7 +76,8 @@ impl World {
         to: u64,
         new: &'static str,
     ) -> Result<u64, ShardError> {
-        let (transaction, name) = (self.transaction, bytes::Bytes::from_static(name.as_bytes()));
+        let transaction = self.transaction;
+        let name = bytes::Bytes::from_static(name.as_bytes());
         let lock = pb::LockDeadEdge {
             transaction,
             directory,

@@ -40,7 +40,9 @@ fn below_level_4_only_the_last_changes_are_kept() {
     // They go with the inode.
     shard.ok(unlink(ROOT, "f"));
     let death = shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() }).remove(0);
-    let (name, died_at, target) = (death.name, death.died_at, death.target);
+    let name = death.name;
+    let died_at = death.died_at;
+    let target = death.target;
     shard.ok(Op::Purge(pb::Purge { directory: ROOT, name, died_at, target, owned: true, removal: None }));
     assert!(shard.rows().iter().all(|(key, _)| key[0] != schema::PAST_ATTRIBUTES));
     shard.verify();

@@ -13,10 +13,12 @@ use super::*;
 /// level.
 #[test]
 fn below_its_level_a_group_does_not_know_new_fields() {
-    let (mut new, mut old) = (Shard::default(), Shard::default());
+    let mut new = Shard::default();
+    let mut old = Shard::default();
     let mut both = |op: Option<Op>, before: Option<Op>| {
         let what = format!("{op:?}");
-        let (result, expected) = (new.apply(&logged(op)), old.apply(&logged(before)));
+        let result = new.apply(&logged(op));
+        let expected = old.apply(&logged(before));
         assert_eq!(result, expected, "{what}");
         assert_eq!(new.rows(), old.rows(), "{what}");
         result.into_iter().next().unwrap()
@@ -28,7 +30,9 @@ fn below_its_level_a_group_does_not_know_new_fields() {
     let started = |more| Some(Op::StartEden(pb::StartEden { directory: ROOT, more, ..Default::default() }));
     let written = eden(answer(&both(started(Some(more())), started(None))).unwrap());
     let linked = |expected| {
-        let (file, cookie, name) = (written.file, written.cookie, "h".into());
+        let file = written.file;
+        let cookie = written.cookie;
+        let name = "h".into();
         Some(Op::LinkEden(pb::LinkEden {
             file,
             cookie,
@@ -40,7 +44,8 @@ fn below_its_level_a_group_does_not_know_new_fields() {
     };
     both(linked(99), linked(0));
     let exchange = |target| {
-        let (name, other_name) = ("f".into(), "g".into());
+        let name = "f".into();
+        let other_name = "g".into();
         let exchange = pb::Exchange { directory: ROOT, name, other_name, target, other_target: target };
         Some(Op::Exchange(exchange))
     };
@@ -56,7 +61,8 @@ fn below_its_level_a_group_does_not_know_new_fields() {
     };
     let directory = link(answer(&both(create(Some(more())), create(None))).unwrap()).inode;
     let link_edge = |came_from| {
-        let (name, target) = ("d".into(), directory);
+        let name = "d".into();
+        let target = directory;
         let link = pb::LinkEdge {
             transaction: 1,
             directory: ROOT,
@@ -96,7 +102,8 @@ fn below_its_level_a_group_does_not_know_new_fields() {
 #[test]
 fn ids_with_the_type_of_a_special_file_are_answered_as_before() {
     let mut shard = Shard::default();
-    let (file, written) = (shard.put(ROOT, "f", b"1"), eden(shard.ok(start(ROOT, None))));
+    let file = shard.put(ROOT, "f", b"1");
+    let written = eden(shard.ok(start(ROOT, None)));
     for number in 1..16_u64 {
         let [directory, file] = [ROOT, file].map(|id| id | number << 49);
         let swap = pb::SwapContents { file, eden: written.file, cookie: written.cookie, certify: None };

@@ -9,7 +9,8 @@ use super::*;
 
 /// Lists page by page, as a client that goes on between entries. Returns the number of pages, too.
 fn pages(shard: &Shard, mut list: pb::List) -> (usize, Vec<pb::Entry>) {
-    let (mut pages, mut entries) = (0, Vec::new());
+    let mut pages = 0;
+    let mut entries = Vec::new();
     loop {
         let Reply::List(reply) = shard.read(Read::List(list.clone())) else { panic!("no listing") };
         pages += 1;

@@ -9,7 +9,8 @@ use super::*;
 #[test]
 fn moved_names_know_each_other() {
     let mut shard = Shard::raised();
-    let (f, g) = (shard.put(ROOT, "f", b"1"), shard.put(ROOT, "g", b"1"));
+    let f = shard.put(ROOT, "f", b"1");
+    let g = shard.put(ROOT, "g", b"1");
     let (time, _) = shard.one(rename(ROOT, "f", "h", pb::Replace::File));
     assert_eq!(shard.stat(f).unwrap().changed_at, time.0);
     let exchange =
@@ -49,7 +50,8 @@ fn directories_know_where_they_were() {
     let was_in = row(&shard).was_in;
     assert_eq!(was_in.iter().filter(|was| was.directory == parents[18]).count(), 1);
     assert_eq!(was_in.last().unwrap().until, row(&shard).changed_at);
-    let (transaction, owner) = (300, parents[19]);
+    let transaction = 300;
+    let owner = parents[19];
     shard.ok(Op::LockDirectory(pb::LockDirectory { transaction, directory, owner, removed: false }));
     shard.ok(Op::RemoveDirectory(pb::RemoveDirectory { transaction, directory }));
     assert_eq!(row(&shard).was_in.last().unwrap().directory, parents[19]);
@@ -92,13 +94,15 @@ fn a_directory_says_since_when_its_past_is_whole() {
     let death = shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() }).remove(0);
     let list = |at| Read::List(pb::List { directory: ROOT, at, ..Default::default() });
     assert!(matches!(shard.read(list(died_at - 1)), Reply::List(reply) if reply.entries.len() == 2));
-    let (name, target) = (death.name, death.target);
+    let name = death.name;
+    let target = death.target;
     shard.ok(Op::Purge(pb::Purge { directory: ROOT, name, died_at, target, owned: true, removal: None }));
     let Reply::Error(error) = shard.read(list(died_at - 1)) else { panic!("listed") };
     assert_eq!((code(&error), error.oldest), (ShardError::Collected, died_at));
     assert!(matches!(shard.read(list(died_at)), Reply::List(reply) if reply.entries.len() == 1));
     let walk = |name: &'static str| {
-        let (components, at) = (vec![name.into()], died_at - 1);
+        let components = vec![name.into()];
+        let at = died_at - 1;
         let reply = shard.walk(&pb::Walk { start: ROOT, components, at, ..Default::default() }).unwrap();
         (reply.consumed, reply.inode, reply.stopped.map(|error| code(&error)))
     };
@@ -112,7 +116,8 @@ fn a_directory_says_since_when_its_past_is_whole() {
 #[test]
 fn what_was_moved_away_and_purged_is_not_missing_at_its_old_place() {
     let mut shard = Shard::raised();
-    let (old, new) = (shard.mkdir(1, ROOT, "old"), shard.mkdir(2, ROOT, "new"));
+    let old = shard.mkdir(1, ROOT, "old");
+    let new = shard.mkdir(2, ROOT, "new");
     let target = shard.put(old, "f", b"1");
     let at = shard.now;
     // As the coordinator moves it.
@@ -141,7 +146,9 @@ fn what_was_moved_away_and_purged_is_not_missing_at_its_old_place() {
         shard.walk(&walk).unwrap()
     };
     assert_eq!(walk(&shard, ROOT, &["old", "f"], at).attributes.unwrap().inode, target);
-    let (directory, name, died_at) = (new, "g".into(), died_at.0);
+    let directory = new;
+    let name = "g".into();
+    let died_at = died_at.0;
     shard.ok(Op::Purge(pb::Purge { directory, name, died_at, target, owned: true, removal: None }));
     let reply = walk(&shard, ROOT, &["old", "f"], at);
     let stopped = reply.stopped.unwrap();
@@ -162,7 +169,8 @@ fn a_purged_directory_was_there() {
     let mut shard = Shard::raised();
     let directory = shard.mkdir(1, ROOT, "d");
     let at = shard.now;
-    let (transaction, owner) = (2, ROOT);
+    let transaction = 2;
+    let owner = ROOT;
     shard.ok(Op::LockDirectory(pb::LockDirectory { transaction, directory, owner, removed: false }));
     let unlink = pb::UnlinkEdge {
         transaction,

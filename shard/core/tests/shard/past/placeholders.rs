@@ -80,7 +80,8 @@ fn its_successor_continues_it() {
 
 #[test]
 fn under_another_name_it_is_an_ordinary_file() {
-    let (name, other_name) = ("p".into(), "f".into());
+    let name = "p".into();
+    let other_name = "f".into();
     let exchange = Op::Exchange(pb::Exchange { directory: ROOT, name, other_name, ..Default::default() });
     for op in [rename(ROOT, "p", "f", pb::Replace::File), exchange] {
         let mut shard = Shard::raised();
@@ -105,14 +106,16 @@ fn while_it_is_locked_only_an_exchange_shows_its_name() {
         target,
         areas: Vec::new(),
     }));
-    let (at, other) = (shard.now, InodeId::new(InodeType::File, ShardId(9), 1).0);
+    let at = shard.now;
+    let other = InodeId::new(InodeType::File, ShardId(9), 1).0;
     assert!(matches!(&list_at(&shard, at)[..], [entry] if entry.placeholder && entry.locked_by == 7));
     assert_eq!(shard.walk(&walk_to_f(at)).unwrap().locked_by, 7);
     assert!(shard.walk(&pb::Walk { not_moved: vec![7], ..walk_to_f(at) }).unwrap().stopped.is_some());
     let exchanged = vec![pb::Exchanged { transaction: 7, target: other, exchanged_at: at }];
     assert_eq!(shard.walk(&pb::Walk { exchanged, ..walk_to_f(at) }).unwrap().inode, other);
 
-    let (name, new_target) = ("f".into(), other);
+    let name = "f".into();
+    let new_target = other;
     let settle = pb::SettleEdge {
         transaction: 7,
         directory: ROOT,
@@ -164,7 +167,8 @@ fn fsck_finds_one_that_is_thinned() {
     let mut shard = Shard::raised();
     let target = shard.put(ROOT, "f", b"1");
     let row = pb::EdgeRow { target, placeholder: true, thinned: true, size: Some(1), ..Default::default() };
-    let (key, row) = (schema::living_key(InodeId::ROOT, b"f"), prost::Message::encode_to_vec(&row));
+    let key = schema::living_key(InodeId::ROOT, b"f");
+    let row = prost::Message::encode_to_vec(&row);
     shard.table.apply(Batch { changes: vec![(key.into(), Some(row.into()))] });
     assert!(matches!(&shard.findings()[..], [finding] if finding.starts_with("SH-23")));
 }
@@ -200,7 +204,8 @@ fn the_past_stays_whole_without_a_name_that_one_command_gave_and_took() {
         [(LEVEL_PLACEHOLDERS, true), (LEVEL_PLACEHOLDERS, false), (LEVEL_PAST, true)]
     {
         let mut shard = Shard::at_level(level);
-        let (before, ops) = (shard.now, vec![put("f", |_| {}), unlink(ROOT, "f")]);
+        let before = shard.now;
+        let ops = [put("f", |_| {}), unlink(ROOT, "f")];
         for ops in ops.chunks(if is_one_command { 2 } else { 1 }) {
             shard.batch(ops.to_vec());
         }
@@ -217,7 +222,8 @@ fn the_past_stays_whole_without_a_name_that_one_command_gave_and_took() {
 /// SH-21
 #[test]
 fn below_its_level_the_flag_is_ignored() {
-    let (mut new, mut old) = (Shard::at_level(LEVEL_PAST), Shard::at_level(LEVEL_PAST));
+    let mut new = Shard::at_level(LEVEL_PAST);
+    let mut old = Shard::at_level(LEVEL_PAST);
     for bytes in ["", "1"] {
         new.ok(put("f", |put| (put.bytes, put.placeholder) = (bytes.into(), true)));
         old.ok(put("f", |put| put.bytes = bytes.into()));

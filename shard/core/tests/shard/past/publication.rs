@@ -63,7 +63,9 @@ fn a_file_that_is_saved_over_stays_the_same_file() {
     shard.ok(unlink(ROOT, "g"));
     let dead = shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() });
     let death = dead.iter().find(|entry| entry.target == last).unwrap();
-    let (died_at, target, new_name) = (death.died_at, death.target, "h".into());
+    let died_at = death.died_at;
+    let target = death.target;
+    let new_name = "h".into();
     shard.ok(Op::Undelete(pb::Undelete { directory: ROOT, name: "g".into(), died_at, target, new_name }));
     assert_eq!(shard.stat(last).unwrap().identity, first);
     let other = shard.put(ROOT, "g", b"5");
@@ -104,7 +106,9 @@ fn a_special_file_has_a_type_and_no_contents() {
     shard.ok(unlink(ROOT, "moved"));
     let dead = shard.list(pb::List { directory: ROOT, dead: true, ..Default::default() });
     let death = dead.iter().find(|entry| entry.name == "moved").unwrap();
-    let (died_at, target, new_name) = (death.died_at, death.target, "".into());
+    let died_at = death.died_at;
+    let target = death.target;
+    let new_name = "".into();
     shard.ok(Op::Undelete(pb::Undelete { directory: ROOT, name: "moved".into(), died_at, target, new_name }));
     assert_eq!(target, again.inode);
 
@@ -133,7 +137,8 @@ fn only_what_was_expected_is_replaced() {
     shard.ok(publish(second));
     let g = shard.put(ROOT, "g", b"");
     let exchange = |target, other_target| {
-        let (name, other_name) = ("f".into(), "g".into());
+        let name = "f".into();
+        let other_name = "g".into();
         Op::Exchange(pb::Exchange { directory: ROOT, name, other_name, target, other_target })
     };
     assert_eq!(shard.refused(exchange(second, g)), ShardError::Changed);

@@ -87,11 +87,13 @@ fn likely(shard: &Shard, kind: usize, [a, b, c, d]: [usize; 4]) -> Op {
         5 | 6 => Op::Rename(pb::Rename { directory, old_name: name, new_name, replace }),
         7 => Op::Exchange(pb::Exchange { directory, name, other_name: new_name, ..Default::default() }),
         8 | 9 => {
-            let (old_directory, old_name) = (directory, name);
+            let old_directory = directory;
+            let old_name = name;
             Op::LocalMove(pb::LocalMove { old_directory, old_name, target, new_directory, new_name, replace })
         }
         10 => {
-            let (other_directory, other_name) = (new_directory, new_name);
+            let other_directory = new_directory;
+            let other_name = new_name;
             Op::LocalExchange(pb::LocalExchange {
                 directory,
                 name,
@@ -106,7 +108,8 @@ fn likely(shard: &Shard, kind: usize, [a, b, c, d]: [usize; 4]) -> Op {
         14 => Op::LockEdge(pb::LockEdge { transaction, directory, name, target, areas: Vec::new() }),
         15 => Op::UnlockEdge(pb::UnlockEdge { transaction, directory, name }),
         16 => {
-            let (directory, name) = (new_directory, new_name);
+            let directory = new_directory;
+            let name = new_name;
             Op::LinkEdge(pb::LinkEdge {
                 transaction,
                 directory,

@@ -5,7 +5,8 @@ use eggs_proto::names::ANCHORED;
 use super::*;
 
 fn hard_link(file: u64, directory: u64, new_directory: u64, new_name: &'static str) -> Op {
-    let (name, new_name) = ("first".into(), new_name.into());
+    let name = "first".into();
+    let new_name = new_name.into();
     Op::HardLink(pb::HardLink { file, directory, name, new_directory, new_name, replace: 0 })
 }
 

@@ -93,7 +93,8 @@ impl Line {
         period: RangeInclusive<Time>,
         is_budget_spent: bool,
     ) -> Result<(), FileError> {
-        let (mut after, mut outcome) = (Some(0), Ok(()));
+        let mut after = Some(0);
+        let mut outcome = Ok(());
         while let Some(last) = after {
             let page = self.uncopied(shard, *period.start(), last).await?;
             after = page.more.then_some(page.looked_at);
@@ -144,7 +145,8 @@ impl Line {
         let stored =
             StoredSpan::from_wire(span.clone()).map_err(|error| FileError::Wrong(error.to_string()))?;
         let bytes = calls.read_span(stored).await.map_err(FileError::Blocks)?;
-        let (attributes, policies) = (pb::NewAttributes::default(), in_cloud(&policies()));
+        let attributes = pb::NewAttributes::default();
+        let policies = in_cloud(&policies());
         let written = calls.write_spans(file, attributes, &bytes, &policies, None, self.until()).await?;
         let written = written.ok_or(FileError::GaveUp)?;
         let add =

@@ -94,7 +94,8 @@ impl<'a> BucketRound<'a> {
 
     /// Copies what the files lack that were begun by `until`, and follows the logs meanwhile.
     async fn copy(&mut self, until: Time) -> Result<Copied<()>, BackupError> {
-        let (line, is_done) = (self.line, Cell::new(false));
+        let line = self.line;
+        let is_done = Cell::new(false);
         let (since, shards) = self.writer.uncopied_since(self.writer.complete_at());
         let mut copying = pin!(line.copy_contents(shards, since..=until, self.is_budget_spent));
         // A writer must not be interrupted, so this ends by itself.

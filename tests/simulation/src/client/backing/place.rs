@@ -48,7 +48,8 @@ impl RemotePlace {
 
     async fn call(&self, op: Op) -> Result<pb::BackupFilesReply, PlaceError> {
         self.line.hesitate(0).await;
-        let (calls, block_service) = (&self.line.calls, self.id.0);
+        let calls = &self.line.calls;
+        let block_service = self.id.0;
         let header = Some(request_header(&calls.port.cluster, calls.port.heard(), true));
         let request = encode(&pb::BackupFilesRequest { header, block_service, op: Some(op) });
         for _ in 0..ATTEMPTS_MAX {

@@ -68,7 +68,8 @@ impl Leaders {
     }
 
     async fn ask(&self, group: GroupId, op: pb::ReadLog) -> Result<pb::ReadLogReply, String> {
-        let (calls, until) = (&self.line.calls, self.line.until());
+        let calls = &self.line.calls;
+        let until = self.line.until();
         self.turn_to_favourite(group);
         let Some(shard) = group.shard() else {
             return match calls.read_transaction_log(op, until).await {

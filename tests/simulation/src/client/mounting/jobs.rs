@@ -100,7 +100,8 @@ impl Mount {
     }
 
     async fn take_lease(self: &Rc<Self>, key: Key) -> Result<(), Errno> {
-        let (sent, holder) = (self.now(), self.workload.prefix.clone());
+        let sent = self.now();
+        let holder = self.workload.prefix.clone();
         let op = Op::TakeLease(pb::TakeLease {
             lifetime_ms: LIFETIME.as_millis() as u32,
             holder,
@@ -137,7 +138,8 @@ impl Mount {
     }
 
     async fn listen(self: Rc<Self>, key: Key, lease: Weak<Lease>) {
-        let (calls, mut seen) = (&self.workload.calls, 0);
+        let calls = &self.workload.calls;
+        let mut seen = 0;
         while let Some(lease) = lease.upgrade().map(|lease| lease.id) {
             let op =
                 Read::AwaitChange(pb::AwaitChange { lease, seen, wait_ms: AWAIT_MS, ..Default::default() });
@@ -172,7 +174,8 @@ impl Mount {
     }
 
     async fn refresh(&self, key: Key, grant: Option<u64>) -> Result<(), Errno> {
-        let (calls, directory) = (&self.workload.calls, edge(key.kind).directory);
+        let calls = &self.workload.calls;
+        let directory = edge(key.kind).directory;
         if let Some(at) = grant.filter(|_| directory.shard() != shard_of(key.identity)) {
             // A shard that has answered for this instant refuses the publications of earlier holders.
             let settle = Read::Stat(pb::Stat { inode: directory.0, at });
@@ -186,8 +189,9 @@ impl Mount {
 
     /// Applies the draft to the newest version, which holders of other ranges may replace meanwhile.
     async fn publish(&self, key: Key, lease: &Lease) -> Result<(), Errno> {
-        let (workload, edge, draft) =
-            (&self.workload, edge(key.kind), self.file(key, |file| file.draft.clone()));
+        let workload = &self.workload;
+        let edge = edge(key.kind);
+        let draft = self.file(key, |file| file.draft.clone());
         if draft.is_empty() {
             return Ok(());
         }

@@ -138,7 +138,8 @@ impl ShardStore {
 
     pub(super) fn arm(&mut self, kernel: &mut Kernel) {
         self.take_wakes();
-        let (leases, now) = (&mut self.leases, self.me.now(kernel).monotonic);
+        let leases = &mut self.leases;
+        let now = self.me.now(kernel).monotonic;
         let timers = leases.timers.next().into_iter().chain(self.readers.next());
         let Some(next) = leases.kept.iter().map(|read| read.until).chain(timers).min() else { return };
         if leases.armed.is_none_or(|armed| armed <= now || next < armed) {

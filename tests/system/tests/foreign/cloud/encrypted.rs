@@ -49,7 +49,8 @@ async fn place_of(up: &Up) -> (ServedPlace, bool) {
 
 /// Leaves files 1 and 2.
 async fn files_never_change(place: &ServedPlace) {
-    let (long, short) = (Bytes::from(text(200_000)), Bytes::from(text(100)));
+    let long = Bytes::from(text(200_000));
+    let short = Bytes::from(text(100));
     for (number, bytes) in [(1, &long), (1, &long), (2, &short), (3, &Bytes::new())] {
         place.put(&name(number), bytes.clone()).await.unwrap();
         assert!(place.get(&name(number)).await.unwrap() == *bytes, "{number}");

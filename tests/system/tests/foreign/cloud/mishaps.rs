@@ -144,7 +144,8 @@ impl Site {
         // The janitor's map follows within a heartbeat.
         std::thread::sleep(TEMPTED_FOR / 3);
         self.run("rm /exported/bait");
-        let (blocks, objects) = (self.blocks(), self.objects());
+        let blocks = self.blocks();
+        let objects = self.objects();
         std::thread::sleep(TEMPTED_FOR);
         assert!(self.run("ls --deleted /brief").contains("bait"), "{words:?}: collected");
         assert_eq!(self.ctl.names("/expiring"), ["bait"], "{words:?}: expired");
@@ -347,7 +348,8 @@ fn a_bucket_is_restored_read_only_beside_its_cluster() {
         counted.fetch_add(is_write.into(), Relaxed);
         if is_write { Fault::Status(403) } else { Fault::None }
     });
-    let (variables, data) = (cloud.server.variables(reading.address()), cloud.path("trial"));
+    let variables = cloud.server.variables(reading.address());
+    let data = cloud.path("trial");
     drop(ctl.with_variables(&variables).restore(&[cloud.server.url("flat")], &data, "--read-only").code(0));
     let trial =
         Up::ready(Process::spawn("trial", Up::command(&data, &[&cloud.disk()]).envs(variables)), &data);

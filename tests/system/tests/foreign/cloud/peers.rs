@@ -125,10 +125,8 @@ fn peers_are_only_those_with_the_same_login() {
 
     fs::write(cloud.path("ca.pem"), as_ann.ok("cache token --certificate").stdout).unwrap();
     let status = |method: &str, token: &str| {
-        let (header, url) = (
-            format!("Authorization: Bearer {}", token.trim()),
-            format!("https://{}/api/files/c/f", host.address),
-        );
+        let header = format!("Authorization: Bearer {}", token.trim());
+        let url = format!("https://{}/api/files/c/f", host.address);
         super::rest::curl(cloud.folder.path(), &["--cacert", "ca.pem", "-X", method, "-H", &header, &url]).0
     };
     let [of_ann, of_bob] = [&as_ann, &as_bob].map(|ctl| ctl.ok("cache token").text());

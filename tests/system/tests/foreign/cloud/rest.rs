@@ -28,7 +28,8 @@ pub fn curl(folder: &Path, arguments: &[&str]) -> (u16, Vec<u8>) {
 fn files_are_stored_served_in_ranges_and_deleted() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (host, contents) = (Host::start(&up.ctl().in_folder(folder.path()), "a"), bytes(9 * MIB + 1, 1));
+    let host = Host::start(&up.ctl().in_folder(folder.path()), "a");
+    let contents = bytes(9 * MIB + 1, 1);
     let ask = |options: &[&str], path: &str| {
         curl(folder.path(), &[options, &[&format!("http://{}/api/files/{path}", host.address)]].concat())
     };

@@ -44,8 +44,8 @@ fn both_ways_through_faults(software: Software) {
     ctl.ok(&format!("sync {url} eggs:/b"));
     ctl.ok("sync eggs:/b back");
     let files = |folder: &str| {
-        let (root, described) =
-            (cloud.path(folder), |found: fs::Metadata| (found.mode(), found.modified().unwrap()));
+        let root = cloud.path(folder);
+        let described = |found: fs::Metadata| (found.mode(), found.modified().unwrap());
         let file = |path: std::path::PathBuf| {
             (
                 path.strip_prefix(&root).unwrap().to_owned(),
@@ -100,8 +100,8 @@ fn a_listing_has_pages_may_lag_and_erases_nothing() {
     ctl.ok(&format!("sync {url} eggs:/a"));
     assert_eq!(ctl.names("/a").len(), 1100);
 
-    let (first, time) =
-        (cloud.path("tree/0001"), cloud.path("tree/0001").metadata().unwrap().modified().unwrap());
+    let first = cloud.path("tree/0001");
+    let time = cloud.path("tree/0001").metadata().unwrap().modified().unwrap();
     write(&first, "X");
     fs::File::open(first).unwrap().set_modified(time).unwrap();
     drop(cloud.rclone("copyto --ignore-times tree/0001 :many/0001").code(0));
@@ -148,7 +148,8 @@ fn a_file_that_a_mount_has_not_published_makes_and_changes_no_object() {
 fn keys_that_are_not_paths_are_reported_and_the_rest_is_copied() {
     let cloud = Cloud::start(Software::Garage);
     let ((up, ctl), variables) = (cloud.up_with(&[], &[]), cloud.variables());
-    let (user, long) = (format!("{}:{}", variables[0].1, variables[1].1), "x".repeat(300));
+    let user = format!("{}:{}", variables[0].1, variables[1].1);
+    let long = "x".repeat(300);
     for key in ["good", "d/good", "d//twice", "marker/", "odd%7Fname", &long] {
         let mut curl = std::process::Command::new("curl");
         curl.args([

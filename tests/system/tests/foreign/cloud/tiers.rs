@@ -294,7 +294,8 @@ fn what_does_not_fit_on_the_disks_spills() {
 #[test]
 fn a_bucket_that_is_away_is_waited_for_and_never_given_up() {
     let cloud = Cloud::start(Software::Minio);
-    let (options, contents) = ([&cloud.disk(), "--cloud-timeout=2s", "--lost-after=1s"], bytes(MIB, 1));
+    let options = [&cloud.disk(), "--cloud-timeout=2s", "--lost-after=1s"];
+    let contents = bytes(MIB, 1);
     let wrong = [("AWS_SECRET_ACCESS_KEY", "wrong".to_owned())];
     let mut refused = cloud.spawn_up(&options, &wrong);
     assert!(
@@ -338,7 +339,8 @@ fn a_bucket_that_is_away_is_waited_for_and_never_given_up() {
 fn one_of_two_hosts_serves_a_bucket_and_another_cluster_is_refused_it() {
     let cloud = Cloud::start(Software::Garage);
     let daemons = Daemons::start(&cloud.path("daemons"));
-    let (ctl, contents) = (cloud.ctl(&daemons.ctl()), bytes(5 * MIB, 1));
+    let ctl = cloud.ctl(&daemons.ctl());
+    let contents = bytes(5 * MIB, 1);
     let start = |host: &str| {
         let mut command = program("eggs-blockd");
         command.args([

@@ -77,7 +77,8 @@ fn run_table(file: &str, variables: &[(&str, &Path)]) -> Cluster {
 fn assert_restore_has_all(up: Up) {
     let tree =
         |up: &Up| runtime().block_on(async { read_trees(&up.client().await.at(Time::ZERO), &["/"]).await });
-    let (expected, data) = (tree(&up), up.data().to_owned());
+    let expected = tree(&up);
+    let data = up.data().to_owned();
     up.lose_stores_and_restore();
     let up = Up::start(&data);
     assert_same_shown(&expected, &tree(&up));

@@ -7,7 +7,8 @@ use super::{Cluster, beside, passes};
 fn run_guard(scheme: &str, options: &[&str]) {
     const CERTIFICATE: &str = "req -x509 -newkey rsa:2048 -nodes -subj /CN=eggs -addext subjectAltName=IP:127.0.0.1 \
                                -keyout key.pem -out certificate.pem";
-    let (cluster, address) = (Cluster::start(), reserve_port());
+    let cluster = Cluster::start();
+    let address = reserve_port();
     let mut openssl = cluster.client("openssl");
     let mut pytest = cluster.pytest();
     passes(openssl.args(CERTIFICATE.split(' ')));

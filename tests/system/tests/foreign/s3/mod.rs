@@ -70,7 +70,8 @@ impl Cluster {
 
     /// The options and variables are for `up`.
     fn start_with(options: &[&str], variables: &[(&str, String)]) -> Cluster {
-        let (folder, address) = (scratch(), reserve_port());
+        let folder = scratch();
+        let address = reserve_port();
         let s3 = format!("--s3={address}");
         let data = folder.path().join("data");
         let mut command = Up::command(&data, &["--closed", &s3]);

@@ -20,7 +20,8 @@ fn boto3_works_with_signed_bodies() {
 fn boto3_works_over_tls() {
     const CERTIFICATE: &str = "req -x509 -newkey rsa:2048 -nodes -subj /CN=eggs -addext subjectAltName=IP:127.0.0.1 \
                                -addext basicConstraints=CA:FALSE -keyout key.pem -out certificate.pem";
-    let (cluster, address) = (Cluster::start(), reserve_port());
+    let cluster = Cluster::start();
+    let address = reserve_port();
     let mut openssl = cluster.client("openssl");
     let mut pytest = cluster.pytest();
     passes(openssl.args(CERTIFICATE.split(' ')));

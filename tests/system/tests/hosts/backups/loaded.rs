@@ -40,7 +40,8 @@ fn read_settled(runtime: &Runtime, up: &Up, tops: &[&str], instant: Time) -> BTr
 }
 
 fn repairs_once_resumed(runtime: &Runtime, up: &Up) {
-    let (ctl, client) = (up.ctl(), runtime.block_on(up.client()));
+    let ctl = up.ctl();
+    let client = runtime.block_on(up.client());
     let with_flags = |any: u32| {
         let disks = runtime.block_on(client.cluster_map()).unwrap().block_services;
         disks.iter().filter(|disk| disk.flags & any != 0).count()
@@ -69,7 +70,8 @@ fn repairs_once_resumed(runtime: &Runtime, up: &Up) {
 #[test]
 fn all_metadata_and_two_disks_are_lost_under_load() {
     seed();
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let [data, old] = ["data", "old"].map(|name| folder.path().join(name));
     let up = Up::start_to_collect_after(&data, GRACE_SECONDS);
     let ctl = up.ctl();

@@ -83,7 +83,8 @@ impl Remains {
         let mut longest = Duration::ZERO;
         for name in MILESTONES {
             let inode = || fs::metadata(self.data.join(name)).ok().map(|found| found.ino());
-            let (before, began) = (inode(), Instant::now());
+            let before = inode();
+            let began = Instant::now();
             unfinished += usize::from(self.kill_restore(|| inode() != before));
             longest = longest.max(began.elapsed());
         }
@@ -99,7 +100,8 @@ impl Remains {
 /// `EGGS_TEST_ROUNDS` kills come at random moments.
 #[test]
 fn a_restore_that_is_refused_or_killed_loses_nothing() {
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let [site, stranger, data] = ["site", "stranger", "data"].map(|name| folder.path().join(name));
     let tree =
         |up: &Up| runtime.block_on(async { read_trees(&up.client().await.at(Time::ZERO), &["/"]).await });

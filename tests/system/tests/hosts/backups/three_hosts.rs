@@ -51,7 +51,8 @@ fn let_others_in(hosts: &mut Hosts) {
 
 /// Writes a file. Without being asked, the janitor then makes backups on three disks, on exactly these hosts.
 fn until_backed_up_on(hosts: &Hosts, wanted: &[usize], path: &str) {
-    let (ctl, began) = (hosts.ctl(), wall());
+    let ctl = hosts.ctl();
+    let began = wall();
     drop(ctl.run_with(["put", "-", path], &bytes(5000, began.0)).code(0));
     let wanted = wanted.iter().map(|&host| hosts.name(host)).collect::<BTreeSet<_>>();
     until(&format!("{wanted:?} have backups of {path}"), TOO_LONG, || {

@@ -20,7 +20,8 @@ pub fn user(ctl: &Ctl, folder: &Path, name: &str, role: &str) -> Ctl {
 #[test]
 fn a_link_logs_in_once() {
     let owner = OtherUser::new();
-    let (up, folder) = (Up::start_by(&owner), scratch());
+    let up = Up::start_by(&owner);
+    let folder = scratch();
     write_private(&folder.path().join("ann"), &up.ctl().run_by(&owner).add_user("ann", "writer"));
     // What is public in S3 needs a login here.
     up.ctl().run_by(&owner).ok("grant anonymous / reader");
@@ -36,7 +37,8 @@ fn a_link_logs_in_once() {
     stranger.post("/session", json!({ "token": "0".repeat(64) })).json(401);
 
     let answer = stranger.post("/session", json!({ "token": token }));
-    let (session, cookie) = (answer.ok(), answer.header("set-cookie"));
+    let session = answer.ok();
+    let cookie = answer.header("set-cookie");
     assert_eq!([&session["user"], &session["role"], &session["login"]], ["ann", "writer", "link"]);
     assert!(["Secure", "HttpOnly", "SameSite=Strict"].iter().all(|word| cookie.contains(word)), "{cookie}");
     stranger.post("/session", json!({ "token": token })).json(401);
@@ -61,8 +63,8 @@ fn a_link_logs_in_once() {
 fn a_session_ends_with_the_role_of_its_user() {
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--replicas", "3"]);
-    let (ann, bob) =
-        (user(&up.ctl(), folder.path(), "ann", "admin"), user(&up.ctl(), folder.path(), "bob", "reader"));
+    let ann = user(&up.ctl(), folder.path(), "ann", "admin");
+    let bob = user(&up.ctl(), folder.path(), "bob", "reader");
     bob.refused("dashboard --role writer", &["needs the role writer"]);
     let on_each = |ctl: &Ctl| {
         let addresses = (0..3).map(|host| format!("--address 127.0.0.1:{}", up.address().port() + host));
@@ -93,7 +95,8 @@ fn a_user_without_a_role_sees_only_what_is_granted() {
     for command in ["mkdir /x /y", "grant ann /x writer", "grant bob /y writer"] {
         up.ctl().ok(command);
     }
-    let (writer, reader) = (Browser::logged_in(&ann, ""), Browser::logged_in(&ann, "--role reader"));
+    let writer = Browser::logged_in(&ann, "");
+    let reader = Browser::logged_in(&ann, "--role reader");
     let inode = ann.ok("grants --json").json()[0]["inode"].clone();
     let own = json!([{ "user": "ann", "group": null, "inode": inode, "path": "/x", "role": "writer", "ready": true, "found": true }]);
     assert_eq!(writer.get("/grants").ok()["grants"], own);
@@ -119,14 +122,17 @@ fn a_user_without_a_role_sees_only_what_is_granted() {
 /// DB-3.
 #[test]
 fn other_sites_trigger_nothing() {
-    let (folder, other) = (scratch(), scratch());
-    let (open, closed) = (Daemons::start(folder.path()), Up::start(&other.path().join("data")));
+    let folder = scratch();
+    let other = scratch();
+    let open = Daemons::start(folder.path());
+    let closed = Up::start(&other.path().join("data"));
     for (ctl, address, browser) in [
         (open.ctl(), open.shuckle(), None),
         (closed.ctl(), closed.address(), None),
         (closed.ctl(), closed.address(), Some(Browser::logged_in(&closed.ctl(), ""))),
     ] {
-        let (has_cookie, origin) = (browser.is_some(), format!("http://{address}"));
+        let has_cookie = browser.is_some();
+        let origin = format!("http://{address}");
         let browser = browser.unwrap_or_else(|| Browser::at(&origin));
         let mut foreign = vec![
             browser.with("origin: https://other.example"),
@@ -233,7 +239,8 @@ fn an_upload_without_a_login_ends_when_the_cluster_closes() {
 #[test]
 fn browsers_get_a_certificate_that_stays_or_the_operators() {
     let folder = scratch();
-    let (data, other) = (folder.path().join("data"), folder.path().join("other.pem"));
+    let data = folder.path().join("data");
+    let other = folder.path().join("other.pem");
     let shown = |up: &Up| {
         let script =
             "openssl s_client -alpn h2,http/1.1 -connect $0 | openssl x509 -noout -fingerprint -sha256";

@@ -93,7 +93,8 @@ fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
     let disk = browser.get("/block-services").ok()["block_services"][0]["id"].clone();
     let key = up.ctl().ok("s3 key add none --json").json()["access_key_id"].clone();
     let inode = browser.post("/snapshots", json!({ "path": "/d", "name": "first" })).ok()["inode"].clone();
-    let (none, route) = (Value::Null, str::to_owned);
+    let none = Value::Null;
+    let route = str::to_owned;
     vec![
         ("GET", route("/files?path=/d&deleted=true&limit=2"), none.clone()),
         ("POST", route("/snapshots"), json!({ "path": "/d", "name": "s" })),
@@ -146,7 +147,8 @@ fn each_route_needs_its_role() {
     let up = Up::start(&folder.path().join("data"));
     let local = Browser::at(format!("https://{}", up.address()));
     let browsers = ROLES.map(|role| Browser::logged_in(&user(&up.ctl(), folder.path(), role, role), ""));
-    let (description, mut requests) = (Description::of(&local), examples(&up, &local));
+    let description = Description::of(&local);
+    let mut requests = examples(&up, &local);
     let path_of = |route: &str| route.split('?').next().unwrap().to_owned();
     let without_example = |(method, path, _): &(String, &str, _)| {
         method == "GET" && !requests.iter().any(|(own, route, _)| own == method && path_of(route) == *path)
@@ -167,7 +169,8 @@ fn each_route_needs_its_role() {
     assert_eq!(requests.len(), description.operations().count(), "each operation needs an example");
 
     for (method, route, body) in requests {
-        let (path, place) = (path_of(&route), format!("{method} {route}"));
+        let path = path_of(&route);
+        let place = format!("{method} {route}");
         let operation = &description.0["paths"][&path][method.to_lowercase()];
         let send = |browser: &Browser| {
             if body.is_null() {

@@ -18,7 +18,8 @@ pub fn content(browser: &Browser, path: &str, more: &str) -> Vec<u8> {
 
 /// All pages of a listing.
 fn entries(browser: &Browser, parameters: &str) -> Vec<Value> {
-    let (mut all, mut after) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut after = String::new();
     loop {
         let page = browser.get(&format!("/files?{parameters}&after={}", query(&after))).ok();
         all.extend_from_slice(page["entries"].as_array().unwrap());
@@ -44,7 +45,8 @@ pub fn text(value: &Value) -> &str {
 fn files_go_up_and_come_down_whole_or_in_ranges() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (browser, large) = (Browser::logged_in(&up.ctl(), "--role writer"), bytes(9_000_001, 1));
+    let browser = Browser::logged_in(&up.ctl(), "--role writer");
+    let large = bytes(9_000_001, 1);
     assert_eq!(put(&browser, "/large", &large)["size"], large.len());
     assert!(up.ctl().ok("cat /large").stdout == large && content(&browser, "/large", "") == large);
     let part = browser.with("range: bytes=4194300-8400000").get("/files/content?path=/large");
@@ -78,7 +80,8 @@ fn files_go_up_and_come_down_whole_or_in_ranges() {
 fn stored_files_are_no_pages() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (browser, plain) = (Browser::logged_in(&up.ctl(), ""), "text/plain; charset=utf-8");
+    let browser = Browser::logged_in(&up.ctl(), "");
+    let plain = "text/plain; charset=utf-8";
     for (path, shown_as) in
         [("/a.html", plain), ("/a.svg", plain), ("/a.js", plain), ("/a", plain), ("/a.PNG", "image/png")]
     {

@@ -34,7 +34,8 @@ fsync = 8
 #[test]
 fn a_file_is_changed_at_random_while_the_janitor_works() {
     let cluster = Cluster::start();
-    let (ctl, folder) = (&cluster.ctl, cluster.folder.path());
+    let ctl = &cluster.ctl;
+    let folder = cluster.folder.path();
     fs::write(folder.join("fsx.toml"), FSX).unwrap();
     ctl.ok("policy set /a keep=0s --now");
     let mut random = rng("fsx");
@@ -53,7 +54,8 @@ fn a_file_is_changed_at_random_while_the_janitor_works() {
         });
         while !upkeep.is_finished() {
             let mount = MountedDirectory::start(cluster.up.address(), &folder.join("m"), &[]);
-            let (seed, file) = (random.random::<u64>().to_string(), mount.path().join("a/f"));
+            let seed = random.random::<u64>().to_string();
+            let file = mount.path().join("a/f");
             let mut fsx = Command::new("fsx");
             fsx.args(["-N", CHANGES, "-S", &seed, "-f", "fsx.toml", "-P", "."]).arg(&file);
             drop(run(fsx.current_dir(folder), b"", 3 * TOO_LONG).code(0));

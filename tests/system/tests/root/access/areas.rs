@@ -36,7 +36,8 @@ fn start(folder: &Path) -> (Up, Ctl) {
 fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
     let folder = scratch();
     let (up, ann) = start(folder.path());
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     put(&ctl, "/team/x/deep/f", 1);
     put(&ctl, "/team/x/gone", 2);
     put(&ctl, "/of-another-shard", 3);
@@ -125,7 +126,8 @@ fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
 fn between_areas_mv_copies_and_nothing_is_borrowed_until_the_last_grant_is_gone() {
     let folder = scratch();
     let (up, ann) = start(folder.path());
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     let client = runtime.block_on(up.client());
     ctl.ok("grant ann /team/x writer");
     put(&ann, "/team/x/deep/f", 1);

@@ -19,7 +19,8 @@ fn is_closed(ctl: &Ctl) -> bool {
 
 /// Stores a file with the library, and reads it.
 fn use_library(runtime: &Runtime, client: &Client, name: &str, round: u64) {
-    let (path, contents) = (format!("/{name}-{round}"), bytes(SIZE, round));
+    let path = format!("/{name}-{round}");
+    let contents = bytes(SIZE, round);
     runtime.block_on(async {
         let stored = client.put_bytes(&path, contents.clone().into(), &CreateOptions::default()).await;
         stored.unwrap_or_else(|error| panic!("{path}: {error}"));
@@ -30,7 +31,8 @@ fn use_library(runtime: &Runtime, client: &Client, name: &str, round: u64) {
 
 /// The same with commands.
 fn use_commands(ctl: &Ctl, name: &str, round: u64) {
-    let (path, contents) = (format!("/{name}-{round}"), bytes(SIZE, round));
+    let path = format!("/{name}-{round}");
+    let contents = bytes(SIZE, round);
     ctl.run_with(["put", "-", &path], &contents).ok();
     assert!(ctl.run(["cat", &path]).ok().stdout == contents, "{path}");
 }
@@ -51,7 +53,8 @@ fn programs_go_on_while_their_cluster_is_closed() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     let ctl = daemons.ctl().with_secret(daemons.secret());
-    let (ann, stranger) = (daemons.ctl().run_by(&ann), daemons.ctl().run_by(&stranger));
+    let ann = daemons.ctl().run_by(&ann);
+    let stranger = daemons.ctl().run_by(&stranger);
     let _ = ann.run(["login", &ctl.add_user("ann", "writer")]).code(0);
     stranger.ok("mkdir /by-a-stranger");
     assert!(!is_closed(&ctl));
@@ -67,7 +70,8 @@ fn programs_go_on_while_their_cluster_is_closed() {
         &|round| use_library(&runtime, &of_local_user, "local", round),
         &|round| use_commands(&ann, "login", round),
     ];
-    let (stop, rounds) = (AtomicBool::new(false), [const { AtomicU64::new(0) }; 3]);
+    let stop = AtomicBool::new(false);
+    let rounds = [const { AtomicU64::new(0) }; 3];
     std::thread::scope(|scope| {
         let _stop = Stop(&stop);
         for (program, round) in programs.into_iter().zip(&rounds) {

@@ -69,7 +69,9 @@ async fn plant(client: &Client, operator: &Plain, top: &str, word: &str) -> (Tre
         client.make(path(name)).file(word.to_owned()).await.unwrap();
     }
     client.hard_link(path("linked"), path("link")).await.unwrap();
-    let (top, dead, past) = (inode(top).await, inode(&path("dead")).await, client.now().0);
+    let top = inode(top).await;
+    let dead = inode(&path("dead")).await;
+    let past = client.now().0;
     let name = |name| Bytes::from(format!("{word}-{name}"));
     let died_at = write(
         operator,
@@ -91,9 +93,11 @@ async fn plant(client: &Client, operator: &Plain, top: &str, word: &str) -> (Tre
     let Some(Reply::Walk(link)) = operator.about(top, Read::Walk(walk)).await.result else {
         panic!("no link")
     };
-    let (linked, below, file) =
-        (link.attributes.unwrap().linked.unwrap(), inode(&path("below")).await, inode(&path("file")).await);
-    let (dead_name, below_name) = (name("dead"), name("below"));
+    let linked = link.attributes.unwrap().linked.unwrap();
+    let below = inode(&path("below")).await;
+    let file = inode(&path("file")).await;
+    let dead_name = name("dead");
+    let below_name = name("below");
     (
         Tree {
             top,
@@ -144,7 +148,8 @@ async fn log_in(stranger: &Plain, line: &str) -> Plain {
 
 /// Ann is an admin of `/teams/own`. `/teams/foreign` is on the same shard, where most can go wrong.
 async fn scene(up: &Up) -> Scene {
-    let (client, stranger) = (up.client().await, Plain::connect(up.address()).await);
+    let client = up.client().await;
+    let stranger = Plain::connect(up.address()).await;
     let operator = stranger.in_role(up, Role::Admin);
     // Hard links need the level that a new cluster reaches a moment after its start.
     eggs_tests::until_level(&client, eggs_proto::limits::LEVEL_NEEDS).await;
@@ -309,8 +314,9 @@ async fn try_writes(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
         pieces: vec![pb::Piece { size: 1, lender: foreign.file, ..Default::default() }],
         ..Default::default()
     });
-    let (lease, directory, borrower) =
-        (scene.lease, own.top, InodeId::new(eggs_proto::InodeType::File, eggs_proto::ShardId(0), 1).0);
+    let lease = scene.lease;
+    let directory = own.top;
+    let borrower = InodeId::new(eggs_proto::InodeType::File, eggs_proto::ShardId(0), 1).0;
     let others = [
         (Op::RenewLease(pb::RenewLease { lease }), ShardError::LeaseEnded),
         (Op::EndLease(pb::EndLease { lease }), ShardError::LeaseEnded),

@@ -17,7 +17,8 @@ pub struct Forger {
 impl Forger {
     /// It runs until the process of the test ends.
     pub fn start(listener: TcpListener) -> Forger {
-        let (address, heard) = (listener.local_addr().expect("an address"), Arc::<Mutex<Vec<_>>>::default());
+        let address = listener.local_addr().expect("an address");
+        let heard = Arc::<Mutex<Vec<_>>>::default();
         let notes = Arc::clone(&heard);
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {

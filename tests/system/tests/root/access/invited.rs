@@ -86,7 +86,8 @@ fn invite(network: &Network, hosts: &Hosts, first: &Ctl, host: usize) {
 }
 
 fn an_uninvited_host_is_refused(network: &Network, hosts: &Hosts, folder: &Path) {
-    let (shuckle, secret) = (hosts.address(0, "shuckle").to_string(), folder.join("uninvited-secret"));
+    let shuckle = hosts.address(0, "shuckle").to_string();
+    let secret = folder.join("uninvited-secret");
     write_private(&secret, &"7".repeat(64));
     let data = folder.join("uninvited");
     let mut command = program("eggs-shard");
@@ -99,7 +100,8 @@ fn an_uninvited_host_is_refused(network: &Network, hosts: &Hosts, folder: &Path)
 
 /// Not even a daemon's pass helps those who let everybody read it.
 fn plain_text_is_refused(network: &Arc<Network>, hosts: &Hosts) {
-    let (shuckle, shard) = (hosts.address(0, "shuckle"), hosts.address(0, "shard"));
+    let shuckle = hosts.address(0, "shuckle");
+    let shard = hosts.address(0, "shard");
     let key = pass::key(&Secret::load(&hosts.secret()).expect("a secret").to_array());
     let runtime = network.client_runtime();
     // The runtime's own threads are where the clients are.

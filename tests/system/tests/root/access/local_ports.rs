@@ -26,7 +26,8 @@ fn take_port(address: SocketAddr) -> Forger {
 #[test]
 fn a_program_on_the_port_of_a_service_learns_nothing() {
     let folder = scratch();
-    let (login, joined) = (folder.path().join("login"), folder.path().join("joined"));
+    let login = folder.path().join("login");
+    let joined = folder.path().join("joined");
     let network = Network::new(1);
     network.on_host(0, || {
         // Invitations are only made by a cluster that other hosts can reach.
@@ -130,12 +131,14 @@ fn another_users_port_gets_no_secret_with_0_1_0() {
             add.args(["address", "add", &format!("{second}/24"), "dev", "eth0"]).status().unwrap().success()
         );
         for ip in [Ipv4Addr::LOCALHOST, second] {
-            let (data, copy) = (user.home().join(ip.to_string()), user.home().join(format!("{ip}.secret")));
+            let data = user.home().join(ip.to_string());
+            let copy = user.home().join(format!("{ip}.secret"));
             let mut command = Command::new(&theirs);
             command.args(["up", "--listen", &format!("{ip}:0"), "--data"]).arg(&data);
             user.runs(&mut command);
             let up = Up::ready(Process::spawn("up", command.uid(SYSTEM)), &data);
-            let (words, secret) = ("gc pause --timeout 1s --secret-file", data.join("secret"));
+            let words = "gc pause --timeout 1s --secret-file";
+            let secret = data.join("secret");
             std::fs::copy(&secret, &copy).unwrap();
             up.ctl().with(words, &[copy.as_os_str()]).says(&["does not encrypt", "user 333 runs it"]);
             // The owner of the file has the secret anyway, as `eggsfs` has where root runs a command.
@@ -184,9 +187,11 @@ fn a_login_has_its_own_role_through_a_forwarded_port() {
         write_private(&file, &network.on_host(0, || up.ctl().add_user(name, role)));
         file
     });
-    let (port, listener) = (up.address(), network.on_client(|| TcpListener::bind("127.0.0.1:0")).unwrap());
+    let port = up.address();
+    let listener = network.on_client(|| TcpListener::bind("127.0.0.1:0")).unwrap();
     let forwarded = listener.local_addr().unwrap().to_string();
-    let (ctl, secret) = (Ctl::new(&forwarded), up.data().join("secret"));
+    let ctl = Ctl::new(&forwarded);
+    let secret = up.data().join("secret");
     let connect = || network.on_host(0, || TcpStream::connect(port)).unwrap();
     forward(&listener, connect, || {
         network.on_client(|| {
@@ -214,7 +219,8 @@ fn a_login_has_its_own_role_through_a_forwarded_port() {
 fn a_login_works_through_a_port_that_another_host_forwards() {
     let network = Network::new(1);
     let folder = scratch();
-    let (data, login) = (folder.path().join("data"), folder.path().join("login"));
+    let data = folder.path().join("data");
+    let login = folder.path().join("login");
     let port = SocketAddr::from((network.address(0), 5000));
     let mut command = program("eggsctl");
     command.args(["up", "--listen", &port.to_string(), "--data"]).arg(&data);
@@ -241,8 +247,10 @@ fn a_login_works_through_a_port_that_another_host_forwards() {
 #[test]
 fn login_takes_the_addresses_of_its_line_if_the_named_ones_do_not_answer() {
     let folder = scratch();
-    let (up, file) = (Up::start(&folder.path().join("data")), folder.path().join("login"));
-    let (line, stale) = (up.ctl().add_user("ann", "writer"), eggs_tests::reserve_port());
+    let up = Up::start(&folder.path().join("data"));
+    let file = folder.path().join("login");
+    let line = up.ctl().add_user("ann", "writer");
+    let stale = eggs_tests::reserve_port();
     let said = Ctl::new(stale).with_login(&file).run(["login", &line, "--timeout", "1s"]).code(0).text();
     assert!(said.ends_with(&format!(" at {}\n", up.address())), "{said}");
 }

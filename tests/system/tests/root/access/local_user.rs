@@ -21,7 +21,8 @@ fn another_user_gets_in_by_a_login_only() {
     let user = OtherUser::new();
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, theirs) = (up.ctl(), up.ctl().run_by(&user));
+    let ctl = up.ctl();
+    let theirs = up.ctl().run_by(&user);
     ctl.run_with(["put", "-", "/f"], b"private").ok();
     assert_eq!(ctl.ok("status --json").json()["access"]["closed"], true);
     // The invitation would lead another host to itself.
@@ -48,12 +49,14 @@ fn another_user_gets_in_by_a_login_only() {
 fn a_removed_login_is_refused_also_if_the_local_user_has_it() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, file) = (up.ctl(), folder.path().join("login"));
+    let ctl = up.ctl();
+    let file = folder.path().join("login");
     let line = ctl.add_user("rita", "reader");
     write_private(&file, &line);
     let rita = ctl.with_login(&file);
     rita.refused("mkdir /d", &["rita is a reader"]);
-    let (runtime, login) = (runtime(), Login::parse(&line).expect("a login"));
+    let runtime = runtime();
+    let login = Login::parse(&line).expect("a login");
     let program = runtime.block_on(Client::connect_as(Options::default(), login)).expect("connect");
 
     ctl.ok("user rm rita");
@@ -99,7 +102,8 @@ fn whoever_has_gone_already_is_a_stranger() {
     let user = OtherUser::new();
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
-    let (ctl, address) = (up.ctl(), up.address());
+    let ctl = up.ctl();
+    let address = up.address();
     let cluster = runtime().block_on(async { up.client().await.cluster_id() });
     let add = |name: &str| {
         let header = pb::RequestHeader {

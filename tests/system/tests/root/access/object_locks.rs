@@ -23,7 +23,8 @@ async fn write(caller: &Plain, inode: u64, op: Op) -> pb::ShardReply {
 fn no_request_moves_or_changes_a_locked_version() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     ctl.ok("mkdir -p /b/d /b/gone /b/empty /team /other");
     drop(ctl.run(["policy", "set", "/b", "object-lock=on"]).code(0));
     for file in ["/b/d/f", "/b/gone/f"] {

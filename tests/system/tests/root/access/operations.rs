@@ -214,7 +214,8 @@ fn people_may_do_what_their_role_says() {
     let user = OtherUser::new();
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, theirs) = (up.ctl(), up.ctl().run_by(&user));
+    let ctl = up.ctl();
+    let theirs = up.ctl().run_by(&user);
     ctl.ok("mkdir /d");
     ctl.run_with(["put", "-", "/d/f"], b"contents").ok();
     ctl.ok("create-test-file /d/gone");

@@ -59,7 +59,8 @@ fn the_passes_of_a_user_end_with_the_user() {
         }
     };
     let stat = |caller: &Plain| runtime.block_on(caller.stat());
-    let (with_ann, with_bob) = (get_pass(&ann).expect("a pass"), get_pass(&bob).expect("a pass"));
+    let with_ann = get_pass(&ann).expect("a pass");
+    let with_bob = get_pass(&bob).expect("a pass");
     assert_eq!([stat(&with_ann), stat(&with_bob)], [Code::Ok; 2]);
     let _ = theirs.run(["user", "rm", "ann"]).code(0);
     until("the pass ends", TOO_LONG, || (stat(&with_ann) == Code::Unauthenticated).then_some(()));
@@ -79,7 +80,8 @@ fn programs_go_on_while_the_registry_is_away() {
     let user = OtherUser::new();
     let folder = scratch();
     let mut daemons = Daemons::start_closed(folder.path());
-    let (ctl, theirs) = (daemons.ctl().with_secret(daemons.secret()), daemons.ctl().run_by(&user));
+    let ctl = daemons.ctl().with_secret(daemons.secret());
+    let theirs = daemons.ctl().run_by(&user);
     let _ = theirs.run(["login", &ctl.add_user("ann", "writer")]).code(0);
     // Spans are stored while the rest is read.
     ctl.ok("policy set / span=1M:4+2");

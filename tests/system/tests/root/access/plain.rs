@@ -126,14 +126,16 @@ impl Plain {
 
     /// Asks the shard of an inode.
     pub async fn about(&self, inode: u64, op: shard_request::Op) -> pb::ShardReply {
-        let (header, shard) = (Some(self.header.clone()), InodeId(inode).shard().0.into());
+        let header = Some(self.header.clone());
+        let shard = InodeId(inode).shard().0.into();
         let request = self.request(pb::ShardRequest { header, shard, op: Some(op), share: None });
         ShardServiceClient::new(self.channel.clone()).call(request).await.expect("an answer").into_inner()
     }
 
     /// Whether `Fetch`, `FetchMany` and `Check` are answered for a block.
     pub async fn reads(&self, of: &pb::Block) -> [bool; 3] {
-        let (mut client, header) = (BlockServiceClient::new(self.channel.clone()), Some(self.header.clone()));
+        let mut client = BlockServiceClient::new(self.channel.clone());
+        let header = Some(self.header.clone());
         let pb::Block { block_service, block, crc, .. } = *of;
         let one =
             pb::FetchBlockRequest { header: header.clone(), block_service, block, offset: 0, length: 1 };

@@ -69,7 +69,8 @@ fn one_of_0_1_0(python: &Python, data: &Path) {
 
 fn one_with_a_login(python: &Python, user: &OtherUser) {
     let up = Up::start_by(user);
-    let (theirs, address) = (up.ctl().run_by(user), up.address().to_string());
+    let theirs = up.ctl().run_by(user);
+    let address = up.address().to_string();
     write_private(&python.folder.join("photos.login"), &theirs.add_user("photos", "reader"));
     write_private(&python.folder.join("photos.py"), &documented("EGGS_LOGIN_FILE\"]"));
     let _ = python.shell(&documented("openssl s_client").replace("eggs1:5000", &address)).code(0);

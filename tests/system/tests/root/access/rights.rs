@@ -124,7 +124,8 @@ fn snapshots_hold_against_the_admin_of_their_directory() {
 fn the_registry_shows_a_limited_user_nothing_of_others() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     let ann = limited(&ctl, folder.path(), "ann");
     ctl.ok("mkdir -p /own/below /secret");
     ctl.ok("grant ann /own writer");
@@ -146,7 +147,8 @@ fn the_registry_shows_a_limited_user_nothing_of_others() {
     let answers_with_id = |id, grants: &[pb::Grant]| {
         let pass = stranger.pass(&up, Role::Stranger);
         let pass = Pass { name: "ann".to_owned(), id, grants: grants.to_vec(), ..pass };
-        let (caller, mut allowed) = (stranger.with_pass(&pass.sign(&key(&up))), Vec::new());
+        let caller = stranger.with_pass(&pass.sign(&key(&up)));
+        let mut allowed = Vec::new();
         for number in 1..=NUMBER_MAX {
             let Some(op) = with_operation::<pb::RegistryRequest>(number).op else { continue };
             match runtime.block_on(caller.registry(op)).unwrap() {
@@ -189,7 +191,8 @@ fn the_registry_shows_a_limited_user_nothing_of_others() {
 fn a_running_client_follows_its_grants() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     ctl.ok("mkdir /x /y");
     let login = Login::parse(&ctl.add_user("ann", "none")).unwrap();
     let ann = runtime.block_on(Client::builder().login(login).connect()).unwrap();
@@ -214,7 +217,8 @@ fn a_running_client_follows_its_grants() {
 fn a_gateway_acts_as_the_user_of_a_key() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     ctl.ok("mkdir /x /y");
     let profile = ctl.run(["s3", "key", "add", "first"]).code(0);
     assert!(profile.text().starts_with("[profile first]\naws_access_key_id = EG"), "{profile:?}");
@@ -266,8 +270,8 @@ fn an_open_cluster_has_keys_but_no_grants() {
     runtime().block_on(async {
         let builder = || Client::builder().address(daemons.shuckle());
         let secret = ClusterSecret::new(eggs_daemon::Secret::load(&daemons.secret()).unwrap().to_bytes());
-        let (anybody, admin) =
-            (builder().connect().await.unwrap(), builder().secret(secret).connect().await.unwrap());
+        let anybody = builder().connect().await.unwrap();
+        let admin = builder().secret(secret).connect().await.unwrap();
         admin.mkdir_all("/x").await.unwrap();
         let login = admin.add_user_as("gate", ClusterRole::Gateway).await.unwrap();
         let user = admin.add_user("ann", UserRole::Writer).await.unwrap();

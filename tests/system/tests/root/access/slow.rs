@@ -39,7 +39,8 @@ async fn say(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) {
 fn half_open_connections_end_and_hinder_nobody() {
     let user = OtherUser::new();
     let up = Up::start_by(&user);
-    let (address, secret) = (up.address(), Secret::load(&up.data().join("secret")).expect("a secret"));
+    let address = up.address();
+    let secret = Secret::load(&up.data().join("secret")).expect("a secret");
     runtime().block_on(async {
         let stranger = Plain::connect(address).await;
         let reader = stranger.in_role(&up, Role::Reader);
@@ -79,7 +80,8 @@ fn nonsense_is_refused_before_and_inside_tls() {
     seed();
     let user = OtherUser::new();
     let mut up = Up::start_by(&user);
-    let (address, secret) = (up.address(), Secret::load(&up.data().join("secret")).expect("a secret"));
+    let address = up.address();
+    let secret = Secret::load(&up.data().join("secret")).expect("a secret");
     let target = hostile::target(address, up.process());
     runtime().block_on(async {
         let mut all = JoinSet::new();

@@ -171,7 +171,8 @@ fn the_sweep_takes_dead_and_busy_mounts_and_no_others() {
     let foreign = scene.directory("m/tmpfs");
     finish(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(&foreign)).ok();
 
-    let (swept, named) = (scene.chaos("umount --mount-base m"), scene.chaos("umount --mount m/tmpfs"));
+    let swept = scene.chaos("umount --mount-base m");
+    let named = scene.chaos("umount --mount m/tmpfs");
     let mounted = [&dead, &busy, &beside, &foreign].map(|mountpoint| is_mounted(mountpoint));
     finish(Command::new("umount").arg(&foreign)).ok();
     swept.ok();

@@ -142,17 +142,19 @@ fn a_removed_file_stays_until_it_is_closed() {
 /// Two clients change names and bytes at random, and what succeeds is done again in a plain folder. Returns whether the backing is like
 /// that folder.
 fn is_like_its_twin(scene: &mut Scene, name: &str, options: &str) -> bool {
-    let (backing, twin, mut random) =
-        (scene.directory(name), scene.directory(&format!("{name}.twin")), rng(name));
+    let backing = scene.directory(name);
+    let twin = scene.directory(&format!("{name}.twin"));
+    let mut random = rng(name);
     let options = format!("--seed {} --meta-ttl 5 --write-delay 5 --rename-delay 5 {options}", seed());
     let mounts = ["a", "b"].map(|client| scene.mount_from(name, &format!("{name}-{client}"), &options).0);
     let mut open: Vec<[File; 2]> = Vec::new();
     for step in 0..1000 {
         let client = random.random_range(0..2);
         // A client moves only to names of its own. With stale names, the kernel could take a move for one of a file onto itself.
-        let (from, to) =
-            (format!("f{}", random.random_range(0..6)), format!("t{client}{}", random.random_range(0..3)));
-        let (kind, offset) = (random.random_range(0..8), random.random_range(0..1000));
+        let from = format!("f{}", random.random_range(0..6));
+        let to = format!("t{client}{}", random.random_range(0..3));
+        let kind = random.random_range(0..8);
+        let offset = random.random_range(0..1000);
         let mut created = Vec::new();
         let mut change = |side: usize, top: &Path| {
             let file = open.get(offset as usize % open.len().max(1)).map(|files| &files[side]);

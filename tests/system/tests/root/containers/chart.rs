@@ -84,7 +84,8 @@ impl Release {
     fn volume(&self, node: &Node, workload: &Value, pod: &str, name: &Value) -> String {
         let spec = &workload["spec"]["template"]["spec"];
         let group = spec["securityContext"]["fsGroup"].as_u64().map(|group| u32::try_from(group).unwrap());
-        let (owner, own_name) = ((0, group.unwrap_or(0)), format!("{pod}-{}", text(name)));
+        let owner = (0, group.unwrap_or(0));
+        let own_name = format!("{pod}-{}", text(name));
         if items(&workload["spec"]["volumeClaimTemplates"])
             .iter()
             .any(|claim| claim["metadata"]["name"] == *name)
@@ -102,7 +103,8 @@ impl Release {
         if volume["emptyDir"].is_object() {
             return node.volume(&own_name, owner, 0o777);
         }
-        let (source, folder) = (&volume["secret"], node.volume(&own_name, owner, 0o755));
+        let source = &volume["secret"];
+        let folder = node.volume(&own_name, owner, 0o755);
         let data = &self.named("Secret", &source["secretName"])["data"];
         let mode = u32::try_from(source["defaultMode"].as_u64().unwrap_or(0o644)).unwrap();
         let files: Vec<(&str, &str)> = match source["items"].as_array() {
@@ -251,7 +253,8 @@ fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
     let (hosts, [first, second, _third]) = release.start_hosts(&node);
     release.add_login(&node, &hosts[0].0[0].0, "files-eggsfs-mount", "--role=writer");
     let pod = release.pod(&node, "DaemonSet", "mount", MOUNT);
-    let (mut mount, cache) = (pod.start(&node, 0), pod.start(&node, 1));
+    let mut mount = pod.start(&node, 0);
+    let cache = pod.start(&node, 1);
     assert!(pod.passes(&node, 0, "livenessProbe"));
     let path = format!("{MOUNTPOINT}/first");
     let contents = node.store(&path);
@@ -296,7 +299,8 @@ fn mounts_of_the_chart_work_with_a_login_instead_of_the_secret() {
     let host = &hosts[0].0[0].0;
     release.add_login(&node, host, "nodes", "--role=writer");
     let pod = release.pod(&node, "DaemonSet", "mount", MOUNT);
-    let (mount, _cache) = (pod.start(&node, 0), pod.start(&node, 1));
+    let mount = pod.start(&node, 0);
+    let _cache = pod.start(&node, 1);
     let contents = node.store(&format!("{MOUNTPOINT}/first"));
     assert!(node.exec_ok(host, &["eggsctl", "cat", "/first"]) == contents);
     let volumes = items(&release.only("DaemonSet")["spec"]["template"]["spec"]["volumes"]);
@@ -309,7 +313,8 @@ fn gateways_of_the_chart_encrypt_with_the_certificate_of_a_secret() {
     let mut release = Release::render("s3.enabled=true,s3.loginSecret=gateway,s3.tlsSecret=tls");
     let node = Node::new(GATEWAY + 1);
     let (hosts, _processes) = release.start_hosts(&node);
-    let (host, address) = (&hosts[0].0[0].0, node.network.address(GATEWAY));
+    let host = &hosts[0].0[0].0;
+    let address = node.network.address(GATEWAY);
     let [key, certificate] = ["/var/lib/eggsfs/tls.key", "/var/lib/eggsfs/tls.crt"];
     let request = format!(
         "openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=s3 -addext subjectAltName=IP:{address} -keyout {key} -out {certificate}"

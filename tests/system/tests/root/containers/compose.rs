@@ -13,7 +13,8 @@ const MOUNTPOINT: &str = "/mnt/eggsfs/files";
 fn container(node: &Node, service: &Value, host: usize) -> Container {
     let (user, owned) = image_user();
     let volume = |volume: &Value| {
-        let (source, target) = (text(&volume["source"]), text(&volume["target"]));
+        let source = text(&volume["source"]);
+        let target = text(&volume["target"]);
         let source = if volume["type"] == "bind" {
             std::fs::create_dir_all(node.path(source)).unwrap();
             source.to_owned()

@@ -67,7 +67,8 @@ fn room(directory: &Path) -> u64 {
 fn what_one_program_has_read_or_written_is_a_hit_for_the_next() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (mut all, directory) = (store(&up, &SIZES), folder.path().join("cache"));
+    let mut all = store(&up, &SIZES);
+    let directory = folder.path().join("cache");
     runtime().block_on(async {
         let first = client_with(&up, &open(&directory, 0)).await;
         let mut batch = first.read_paths(&["/d/0", "/d/1"]).await;
@@ -120,8 +121,8 @@ impl Drop for Over<'_> {
 fn files_that_are_flipped_cut_swapped_and_deleted_under_readers_are_misses() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (all, directory) =
-        (store(&up, &[9000, 9000, 300_001, 300_001, 2 * MIB]), folder.path().join("cache"));
+    let all = store(&up, &[9000, 9000, 300_001, 300_001, 2 * MIB]);
+    let directory = folder.path().join("cache");
     let is_over = AtomicBool::new(false);
     let read = || {
         runtime().block_on(async {
@@ -139,7 +140,8 @@ fn files_that_are_flipped_cut_swapped_and_deleted_under_readers_are_misses() {
         for round in 0..40 {
             let is_full = |files: &Vec<PathBuf>| files.len() == all.len();
             let files = until("all spans", TOO_LONG, || Some(spans(&directory)).filter(is_full));
-            let (one, other) = (&files[round % 5], &files[(round + 1) % 5]);
+            let one = &files[round % 5];
+            let other = &files[(round + 1) % 5];
             let file = File::options().write(true).open(one).unwrap();
             match round % 6 {
                 0 => file.write_all_at(b"flipped", 100 * round as u64).unwrap(),
@@ -169,7 +171,8 @@ fn a_frozen_full_or_read_only_disk_fails_no_read() {
     let directory = folder.path().join("cache");
     let disk = SlowDisk::mount(&directory, 64 << 20);
     let up = Up::start(&folder.path().join("data"));
-    let (all, cache) = (store(&up, &SIZES), open(&directory, 0));
+    let all = store(&up, &SIZES);
+    let cache = open(&directory, 0);
     runtime().block_on(async {
         let client = client_with(&up, &cache).await;
         while spans(&directory).len() < 2 {
@@ -211,7 +214,9 @@ fn a_frozen_full_or_read_only_disk_fails_no_read() {
 fn eight_programs_keep_to_the_size_and_a_scan_leaves_hits() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (all, directory, size) = (store(&up, &[100_000; 160]), folder.path().join("cache"), 8_000_000);
+    let all = store(&up, &[100_000; 160]);
+    let directory = folder.path().join("cache");
+    let size = 8_000_000;
     let pass = || {
         runtime().block_on(async {
             let client = client_with(&up, &open(&directory, size)).await;
@@ -231,7 +236,9 @@ fn eight_programs_keep_to_the_size_and_a_scan_leaves_hits() {
 fn commands_warm_list_drop_and_prune() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (all, directory, ctl) = (store(&up, &SIZES), folder.path().join("cache"), up.ctl());
+    let all = store(&up, &SIZES);
+    let directory = folder.path().join("cache");
+    let ctl = up.ctl();
     let run =
         |words: &str| run(ctl.command(words.split(' ')).env("EGGS_CACHE_DIR", &directory), b"", TOO_LONG);
     let json = |words: &str| run(&format!("{words} --json")).code(0).json();
@@ -273,7 +280,8 @@ fn commands_warm_list_drop_and_prune() {
 fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
-    let (all, settings) = (store(&up, &[SIZES[0], SIZES[1], SIZES[2], 5]), folder.path().join("mount.toml"));
+    let all = store(&up, &[SIZES[0], SIZES[1], SIZES[2], 5]);
+    let settings = folder.path().join("mount.toml");
     fs::write(&settings, "offline = true\ncache = \"all\"\ncache_size = \"1G\"\ngrace = \"1h\"\n").unwrap();
     let options = ["--config", settings.to_str().unwrap(), "--grace=5s"];
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &options);

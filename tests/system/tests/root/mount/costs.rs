@@ -25,7 +25,9 @@ impl Hosts {
     fn run(test: impl FnOnce(&Hosts)) {
         let folder = scratch();
         let up = Up::start(&folder.path().join("data"));
-        let (here, there, metrics) = (folder.path().join("one"), folder.path().join("other"), reserve_port());
+        let here = folder.path().join("one");
+        let there = folder.path().join("other");
+        let metrics = reserve_port();
         // Files are streamed from 4 MiB on.
         let one = MountedDirectory::start(
             up.address(),
@@ -211,8 +213,10 @@ fn a_copy_borrows_from_any_shard_and_from_the_past() {
 #[test]
 fn a_copy_has_the_unpublished_changes_of_that_moment() {
     Hosts::run(|hosts| {
-        let (mut source, mut target) = (bytes(6 * MIB, 1), Vec::new());
-        let (mut from, to) = (hosts.open("from"), hosts.open("to"));
+        let mut source = bytes(6 * MIB, 1);
+        let mut target = Vec::new();
+        let mut from = hosts.open("from");
+        let to = hosts.open("to");
         // Part of the source is streamed, part is staged, and part is a hole.
         from.write_all(&source).unwrap();
         patch(&from, &mut source, MIB + 5, b"changed");

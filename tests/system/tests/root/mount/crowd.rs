@@ -48,9 +48,12 @@ fn a_hundred_readers_and_writers_do_not_block_each_other() {
         for file in 0..FILES {
             fs::write(directories[0].join(format!("shared-{file}")), version(0)).unwrap();
         }
-        let (stop, threads) = (AtomicBool::new(false), Threads::default());
+        let stop = AtomicBool::new(false);
+        let threads = Threads::default();
         std::thread::scope(|scope| {
-            let (directories, stop, threads) = (&directories, &stop, &threads);
+            let directories = &directories;
+            let stop = &stop;
+            let threads = &threads;
             scope.spawn(move || watch(threads, stop));
             for reader in 0..READERS {
                 scope.spawn(move || {

@@ -54,7 +54,8 @@ fn mount_and_umount_find_their_helpers() {
     let mountpoint = folder.path().canonicalize().unwrap().join("m");
     fs::create_dir(&mountpoint).unwrap();
     let log = folder.path().join("mount.log").display().to_string();
-    let (source, place) = (format!("{}:/d", up.address()), mountpoint.display().to_string());
+    let source = format!("{}:/d", up.address());
+    let place = mountpoint.display().to_string();
     // As it comes from a line with `noatime,allow_other,_netdev,user,nofail`.
     let options = format!(
         "rw,noatime,noexec,nosuid,nodev,allow_other,log={log},cache_dir={log}.cache,_netdev,user,nofail"
@@ -105,7 +106,8 @@ fn what_is_not_stored_at_the_end_is_said() {
     }
 
     // Without a cluster, mounts end as well.
-    let (unmounted, mut stopped) = (start("unmounted"), start("stopped"));
+    let unmounted = start("unmounted");
+    let mut stopped = start("stopped");
     let server = Server::start(&unmounted.path().join("log"));
     let _file = unfinished(&stopped.path().join("half"));
     up.kill();

@@ -62,7 +62,8 @@ fn an_open_file_follows_growth_and_nothing_else() {
         append(&here.join("log.1"), "rotated\n");
         assert_next(&tail, "rotated\n");
 
-        let (size, rewritten) = (tail.metadata().unwrap().len(), bytes(200_000, 1));
+        let size = tail.metadata().unwrap().len();
+        let rewritten = bytes(200_000, 1);
         fs::write(here.join("log.1"), &rewritten).unwrap();
         append(&here.join("log.1"), "more\n");
         assert_eq!((tail.metadata().unwrap().len(), tail.read(&mut [0]).unwrap()), (size, 0));
@@ -73,7 +74,8 @@ fn an_open_file_follows_growth_and_nothing_else() {
 #[test]
 fn a_log_that_both_hosts_append_to_is_followed() {
     on_two_hosts(&[], |here, there| {
-        let (here, there) = (here.join("log"), there.join("log"));
+        let here = here.join("log");
+        let there = there.join("log");
         append(&here, "first\n");
         let tail = File::open(&there).unwrap();
         assert_next(&tail, "first\n");

@@ -215,11 +215,9 @@ fn a_killed_holder_leaves_a_prefix_of_whole_files_with_all_that_was_promised() {
     for durable in ["--durable=close", FSYNC] {
         with_cluster(|up, folder| {
             let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[durable]);
-            let (top, closed, promised) = (
-                mount.path().join("d"),
-                [const { AtomicUsize::new(0) }; 4],
-                [const { AtomicUsize::new(0) }; 4],
-            );
+            let top = mount.path().join("d");
+            let closed = [const { AtomicUsize::new(0) }; 4];
+            let promised = [const { AtomicUsize::new(0) }; 4];
             let write = |writer: usize| -> std::io::Result<()> {
                 let directory = top.join(writer.to_string());
                 fs::create_dir(&directory)?;
@@ -477,7 +475,8 @@ fn a_small_read_fetches_little() {
         up.ctl().run_with(["put", "-", "/large"], &all).ok();
         let mount =
             MountedDirectory::start(up.address(), &folder.join("m"), &["--metrics", &metrics.to_string()]);
-        let (file, mut page) = (File::open(mount.path().join("large")).unwrap(), [0; 4096]);
+        let file = File::open(mount.path().join("large")).unwrap();
+        let mut page = [0; 4096];
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random).unwrap();
         for at in (0..200).map(|n| n * 1531 % (all.len() / 4096) * 4096) {
             file.read_exact_at(&mut page, at as u64).unwrap();

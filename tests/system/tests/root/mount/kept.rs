@@ -80,7 +80,8 @@ fn what_was_written_is_not_fetched_back_and_an_append_reads_nothing() {
         }
         assert_eq!(count(metrics, [FETCHED], || read_in_order(&top.join("new"))), [0]);
 
-        let (log, mut expected) = (top.join("new/03"), contents(3));
+        let log = top.join("new/03");
+        let mut expected = contents(3);
         let [fetched, reads] = count(metrics, [FETCHED, SHARD_READS], || {
             for n in 0..100 {
                 let line = format!("line {n}\n");

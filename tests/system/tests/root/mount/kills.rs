@@ -186,7 +186,8 @@ fn every_daemon_is_killed_while_programs_read_and_write() {
         let [mount, other] =
             two_mounts(daemons.shuckle(), folder.path(), &["--meta-ttl", "0", "--whole-files"]);
         let writers = sources.copy(&mount, round);
-        let (mounted, stop) = (mount.path().join("tree"), AtomicBool::new(false));
+        let mounted = mount.path().join("tree");
+        let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let reading = scope.spawn(|| {
                 let mut times = 0;

@@ -18,7 +18,8 @@ const LARGE_MIB: usize = COPY_MIB_MAX * 5 / 4;
 #[test]
 fn a_change_in_the_middle_of_a_large_file_takes_little_memory() {
     let folder = scratch();
-    let (local, part) = (folder.path().join("local"), bytes(MIB, 1));
+    let local = folder.path().join("local");
+    let part = bytes(MIB, 1);
     let mut file = File::create(&local).unwrap();
     (0..LARGE_MIB).for_each(|_| file.write_all(&part).unwrap());
     drop(file);
@@ -87,7 +88,8 @@ fn a_third_long_copy_waits_for_one_of_the_others() {
         (0..=STREAMED_MIB).for_each(|_| file.write_all(&part).unwrap());
         file
     });
-    let (third, written) = (mount.path().join("third"), AtomicUsize::new(0));
+    let third = mount.path().join("third");
+    let written = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let copying = scope.spawn(|| {
             let mut file = File::create(&third).unwrap();

@@ -134,7 +134,8 @@ fn waiters_are_interrupted_and_a_killed_holder_lets_go() {
 #[test]
 fn flock_meets_eggsctl_lock() {
     with_mounts([PATIENT], |up, [mount]| {
-        let (ctl, file) = (up.ctl(), mount.path().join("f"));
+        let ctl = up.ctl();
+        let file = mount.path().join("f");
         let inside = ctl.run(["lock", "/f", "--", "flock", "-n", "-E", "42", file.to_str().unwrap(), "true"]);
         assert_eq!(inside.code, Some(42));
         let mut holder = holder(&mut python("hold", [&mount]));
@@ -205,8 +206,8 @@ fn sqlite_keeps_every_commit_while_mounts_are_stopped() {
 #[test]
 fn sqlite_keeps_every_commit_through_partitions() {
     let network = Arc::new(Network::new(3));
-    let (folder, config) =
-        (scratch(), HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(1) });
+    let folder = scratch();
+    let config = HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(1) };
     let cluster = Hosts::start(folder.path(), config);
     network.on_client(|| cluster.ctl().ok("policy set / span=4K:inline,64M:mirror2"));
     let shuckle = cluster.address(0, "shuckle");

@@ -31,7 +31,8 @@ fn a_directory_replaces_an_empty_one() {
     on_two_hosts(|ctl, one, other| {
         // Within a directory, and between shards.
         for (n, (from, to)) in [("a/new", "a/old"), ("b/new", "c/old")].into_iter().enumerate() {
-            let (new, old) = (one.join(from), one.join(to));
+            let new = one.join(from);
+            let old = one.join(to);
             for (directory, name) in [(&new, "moved"), (&old, "removed")] {
                 fs::create_dir_all(directory).unwrap();
                 fs::write(directory.join(name), name).unwrap();
@@ -128,7 +129,9 @@ fn a_file_without_a_name_appears_whole_when_it_gets_one() {
         fs::create_dir(one.join("d")).unwrap();
         unnamed().write_all(b"never named").unwrap();
         for size in [0, 100, 300_000] {
-            let (mut file, contents, name) = (unnamed(), bytes(size, 1), format!("d/{size}"));
+            let mut file = unnamed();
+            let contents = bytes(size, 1);
+            let name = format!("d/{size}");
             let by_descriptor = format!("/proc/self/fd/{}", file.as_raw_fd());
             let link = |name: &str| linkat(CWD, &by_descriptor, CWD, one.join(name), AtFlags::SYMLINK_FOLLOW);
             file.write_all(&contents).unwrap();

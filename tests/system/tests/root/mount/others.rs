@@ -65,7 +65,8 @@ fn a_directory_with_a_program_in_it_is_moved_on_by_the_second_mv() {
 fn a_reader_cannot_open_a_file_to_write_it() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, login) = (up.ctl().in_folder(folder.path()), folder.path().join("login"));
+    let ctl = up.ctl().in_folder(folder.path());
+    let login = folder.path().join("login");
     ctl.run_with(["put", "-", "/f"], b"old").ok();
     write_private(&login, &ctl.add_user("rita", "reader"));
     let mount = InBackground::new(&ctl.with_login(&login), folder.path());

@@ -47,7 +47,8 @@ fn a_read_times_out_and_the_next_one_works() {
         &folder.path().join("m"),
         &["--grace", "1s", "--meta-ttl", "1h"],
     );
-    let (file, mut read) = (File::open(mount.path().join("f")).unwrap(), vec![0; contents.len()]);
+    let file = File::open(mount.path().join("f")).unwrap();
+    let mut read = vec![0; contents.len()];
     up.process().hold();
     let error = Errno::from_io_error(&file.read_exact_at(&mut read, 0).unwrap_err());
     assert!(matches!(error, Some(Errno::IO | Errno::TIMEDOUT)), "{error:?}");
@@ -66,7 +67,8 @@ fn a_read_times_out_and_the_next_one_works() {
 fn a_write_waits_for_the_disks_of_a_cluster_that_was_away_for_long() {
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
-    let (runtime, contents) = (runtime(), bytes(12_000, 1));
+    let runtime = runtime();
+    let contents = bytes(12_000, 1);
     let connecting = Client::builder().address(daemons.shuckle()).timeout(TOO_LONG).connect();
     let client = runtime.block_on(connecting).unwrap();
     let root = runtime.block_on(client.directory("/")).unwrap();

@@ -63,7 +63,8 @@ fn a_time_that_is_relative_moves_on() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
-    let (file, at) = (mount.path().join("f"), mount.path().join(".eggs/at"));
+    let file = mount.path().join("f");
+    let at = mount.path().join(".eggs/at");
     for contents in ["one", "two"] {
         fs::write(&file, contents).unwrap();
         // Each program has an instant of its own. `cp` compares the numbers of the file before and after it opens it.

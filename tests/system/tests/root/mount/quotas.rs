@@ -34,7 +34,8 @@ fn programs_meet_a_quota(options: &[&str]) {
     assert_eq!(df(&at("out"))[2..], [0, 0]);
 
     // The last part is streamed. All that write(2) has accepted is published.
-    let (mut file, part) = (File::create(at("q/sub/long")).unwrap(), bytes(MIB as usize, 1));
+    let mut file = File::create(at("q/sub/long")).unwrap();
+    let part = bytes(MIB as usize, 1);
     (0..20).for_each(|_| file.write_all(&part).unwrap());
     assert_over(file.write(b"x"));
     assert_over(fs::write(at("q/other"), b"x"));
@@ -97,7 +98,8 @@ fn a_new_quota_stops_a_file_that_is_being_written() {
     let ctl = up.ctl();
     ctl.ok("mkdir -p /q/sub");
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
-    let (mut log, mut written) = (File::create(mount.path().join("q/sub/log")).unwrap(), 5);
+    let mut log = File::create(mount.path().join("q/sub/log")).unwrap();
+    let mut written = 5;
     log.write_all(b"first").unwrap();
     ctl.ok("quota set /q --bytes 1B");
     let refused = until("a write is refused", TOO_LONG, || log.write(b"x").map(|more| written += more).err());

@@ -39,7 +39,8 @@ fn a_mount_follows_its_path() {
     let ctl = up.ctl();
     tree(&ctl, "/a/site", "first");
     let mount = mount_of(&up, "/a/site", &folder.path().join("m"));
-    let (root, at) = (mount.path(), |name: &str| mount.path().join(name));
+    let root = mount.path();
+    let at = |name: &str| mount.path().join(name);
     let shows = |which: &str| {
         let is_it = |file| fs::read(at(file)).is_ok_and(|read| read == which.as_bytes());
         is_it("f") && is_it("below/f") && names(root).is_ok_and(|names| names == ["below", "f"])

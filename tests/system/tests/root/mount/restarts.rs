@@ -61,7 +61,8 @@ fn wait_for_end(process: i32) {
 
 impl InBackground {
     fn mount_with(&self, options: &str) -> Watchdog {
-        let (log, mountpoint) = (&self.log, self.mountpoint.display());
+        let log = &self.log;
+        let mountpoint = self.mountpoint.display();
         self.ctl.ok(&format!("mount --log {log} --cache-dir {log}.cache {options} {mountpoint}"));
         Watchdog::over(&self.mountpoint)
     }
@@ -93,13 +94,15 @@ fn bind_mounts_and_working_directories_outlive_a_process_and_open_files_do_not()
     let ctl = up.ctl();
     ctl.ok("mkdir -p /volume/work /other");
     let mount = InBackground::new(&ctl, folder.path());
-    let (_watchdog, root) = (mount.mount(), &mount.mountpoint);
+    let _watchdog = mount.mount();
+    let root = &mount.mountpoint;
     let volume = Bound::new(&root.join("volume"), folder.path().join("volume"));
     let [work, other] = ["volume/work", "other"].map(|path| File::open(root.join(path)).unwrap());
     let inside = |directory: &File| PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
 
     for round in 0..2 {
-        let (read, written) = (volume.0.join("read"), volume.0.join("written"));
+        let read = volume.0.join("read");
+        let written = volume.0.join("written");
         ctl.run_with(["put", "-", "/volume/read"], &bytes(100_000, 1)).ok();
         fs::write(&written, "stored").unwrap();
         fs::write(inside(&work).join("moved"), "moved").unwrap();
@@ -176,7 +179,8 @@ fn a_process_takes_over_while_the_mounted_path_leads_nowhere() {
     let ctl = up.ctl();
     ctl.ok("mkdir -p /site/volume");
     let mount = InBackground::new(&ctl, folder.path());
-    let (log, root) = (&mount.log, &mount.mountpoint);
+    let log = &mount.log;
+    let root = &mount.mountpoint;
     let command = format!("mount --log {log} --cache-dir {log}.cache {}", root.display());
     ctl.refused(&format!("{command} /missing"), &["/missing"]);
     ctl.ok(&format!("{command} /site"));
@@ -258,7 +262,8 @@ fn a_process_dies_even_if_a_notice_waits_for_one_of_its_requests() {
     ctl.ok("mkdir /d");
     ctl.run_with(["put", "-", "/d/moved"], b"m").ok();
     let mount = InBackground::new(&ctl, folder.path());
-    let (_watchdog, directory) = (mount.mount(), mount.mountpoint.join("d"));
+    let _watchdog = mount.mount();
+    let directory = mount.mountpoint.join("d");
     let _known = File::open(directory.join("moved")).unwrap();
     ctl.ok("mv /d/moved /moved");
     let process = mount.running();
@@ -373,7 +378,8 @@ fn only_the_second_signal_of_a_user_ends_a_mount_at_once() {
     let mount = InBackground::new(&ctl, folder.path());
     for is_impatient in [false, true] {
         let _watchdog = mount.mount();
-        let (process, supervisor) = (mount.running(), supervisor_of(mount.running()));
+        let process = mount.running();
+        let supervisor = supervisor_of(mount.running());
         let file = File::options().write(true).open(mount.mountpoint.join("f")).unwrap();
         signal(process, Signal::TERM);
         detached(&mount.mountpoint);
@@ -431,7 +437,8 @@ impl Systemd {
     fn wait_for(&mut self, wanted: &str) {
         loop {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
-            let (mut control, mut message) = (RecvAncillaryBuffer::new(&mut space), [0; 256]);
+            let mut control = RecvAncillaryBuffer::new(&mut space);
+            let mut message = [0; 256];
             let buffers = &mut [IoSliceMut::new(&mut message)];
             rustix::net::recvmsg(&self.socket, buffers, &mut control, RecvFlags::CMSG_CLOEXEC).expect(wanted);
             if message.starts_with(b"FDSTOREREMOVE=1\n") {

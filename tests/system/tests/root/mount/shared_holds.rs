@@ -46,7 +46,8 @@ fn a_mount_asks_nothing_of_a_quiet_tree_and_misses_no_change() {
     runtime().block_on(async {
         until_upgraded(&Client::connect(Options::new(daemons.shuckle().to_string())).await.unwrap()).await;
     });
-    let (ctl, metrics) = (daemons.ctl(), reserve_port());
+    let ctl = daemons.ctl();
+    let metrics = reserve_port();
     let options = ["--metrics", &metrics.to_string()];
     let mut mount = MountedDirectory::start(daemons.shuckle(), &folder.path().join("m"), &options);
     for event in ["running", "stopped", "restarted"] {

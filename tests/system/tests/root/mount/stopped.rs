@@ -43,8 +43,8 @@ fn assert_undeleted(up: &Up, path: &str) {
 fn killed_writers_keep_what_they_wrote_and_destroy_nothing() {
     end_writers(&[], |up| {
         assert_undeleted(up, "/kill-old.unfinished");
-        let (listed, command) =
-            (up.ctl().ok("mounts").text(), "eggsctl undelete /many-open-kill-old.unfinished");
+        let listed = up.ctl().ok("mounts").text();
+        let command = "eggsctl undelete /many-open-kill-old.unfinished";
         assert!(listed.contains(command) && !up.ctl().run(["doctor"]).text().contains(BLIND), "{listed}");
     });
 }
@@ -131,7 +131,8 @@ fn a_new_file_has_no_empty_version_in_the_past() {
     let ctl = up.ctl();
     let [one, other] = two_mounts(up.address(), folder.path(), &["--meta-ttl", "0"]);
     // As `install` does.
-    let (here, there) = (one.path().join("f"), other.path().join("f"));
+    let here = one.path().join("f");
+    let there = other.path().join("f");
     fs::write(&here, "first").unwrap();
     fs::remove_file(&here).unwrap();
     let mut file = fs::File::create_new(&here).unwrap();

@@ -71,7 +71,8 @@ fn names_and_attributes_are_as_on_ext4() {
     runtime().block_on(async { until_upgraded(&up.client().await).await });
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--allow-other"]);
 
-    let (on_ext4, mut differences) = (failures(&ext4, &settings), failures(mount.path(), &settings));
+    let on_ext4 = failures(&ext4, &settings);
+    let mut differences = failures(mount.path(), &settings);
     differences.retain(|name, _| !on_ext4.contains_key(name));
     let accepted = fs::read_to_string(checkout().join(DIFFERENCES)).unwrap();
     let lines = accepted.lines().filter(|line| !line.starts_with('#'));
@@ -139,7 +140,8 @@ fn a_file_is_changed_at_random() {
     for _ in 0..rounds(1) {
         let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
         for (name, mapped) in [("plain", NOT_MAPPED), ("mapped", MAPPED)] {
-            let (settings, file) = (folder.path().join("fsx.toml"), mount.path().join(name));
+            let settings = folder.path().join("fsx.toml");
+            let file = mount.path().join(name);
             fs::write(&settings, [FSX, mapped].concat()).unwrap();
             let seed = random.random::<u64>().to_string();
             let mut fsx = Command::new("fsx");

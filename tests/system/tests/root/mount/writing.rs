@@ -41,7 +41,8 @@ fn trees_are_copied_and_unpacked() {
     let tree = Tree::generate(&folder.path().join("tree"));
     let up = Up::start(&folder.path().join("data"));
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
-    let (copied, unpacked) = (mount.path().join("copied"), mount.path().join("unpacked"));
+    let copied = mount.path().join("copied");
+    let unpacked = mount.path().join("unpacked");
     program("cp", folder.path(), &["-a", "tree", text(&copied)]).ok();
     assert_same_tree(&tree.root, &copied);
 
@@ -113,7 +114,8 @@ fn appending_counts_as_it_is_at_each_write() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let [one, other] = two_mounts(up.address(), folder.path(), &[]);
-    let (here, there) = (one.path().join("f"), other.path().join("f"));
+    let here = one.path().join("f");
+    let there = other.path().join("f");
     fs::write(&here, "first\n").unwrap();
     let mut file = OpenOptions::new().write(true).open(&here).unwrap();
     OpenOptions::new().append(true).open(&there).unwrap().write_all(b"second\n").unwrap();
@@ -234,7 +236,8 @@ fn files_are_changed_in_every_way() {
     until("holes", TOO_LONG, || {
         // They are known once nobody has it open for writing.
         let file = File::open(at("sparse")).unwrap();
-        let (hole, data) = (seek(&file, SeekTo::Hole(0)), seek(&file, SeekTo::Data(0)));
+        let hole = seek(&file, SeekTo::Hole(0));
+        let data = seek(&file, SeekTo::Data(0));
         (hole == Ok(0) && data.is_ok_and(|data| data > 2 << 30)).then_some(())
     });
 

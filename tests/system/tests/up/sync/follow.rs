@@ -182,7 +182,8 @@ fn a_follower_sends_what_has_changed_and_another_one_takes_over() {
 fn the_copy_survives_the_loss_of_its_source_and_takes_its_place() {
     let folder = scratch();
     let [first, second] = ["first", "second"].map(|name| Site::start(folder.path(), name));
-    let (login, back) = (first.login("site", "none"), second.login("site", "reader"));
+    let login = first.login("site", "none");
+    let back = second.login("site", "reader");
     first.change(&["mkdir -p /data/a", "touch /data/a/f /data/g", "grant site /data reader"]);
     first.put("/data/a/large", LARGE);
     let source_login = format!("sync --source-login {}", login.display());

@@ -76,7 +76,8 @@ fn slow_stores_elect_a_leader_too() {
     for preferred in [None, Some(1), Some(2), Some(3)] {
         let mut net = Net::new(&[1, 2, 3], &[GROUP], false);
         net.want(GROUP, &[1, 2, 3], preferred);
-        let (mut on_the_way, mut ticks) = (VecDeque::new(), 0);
+        let mut on_the_way = VecDeque::new();
+        let mut ticks = 0;
         while net.leader_of(GROUP).is_none() {
             ticks += 1;
             assert!(ticks <= 100, "no leader within 10 s; {preferred:?} should lead");

@@ -169,7 +169,8 @@ fn a_reply_is_bounded_and_has_the_groups_without_news() {
     for (sequence, bytes) in [(2, REPLY_BYTES + 1), (3, 1)] {
         net.write(1, sequence, &format!("k{sequence}={}", "x".repeat(bytes)));
     }
-    let (behind, idle) = (cursor(GROUP, (end, term)), cursor(OTHER, (2, term)));
+    let behind = cursor(GROUP, (end, term));
+    let idle = cursor(OTHER, (2, term));
     let mut shape = |groups| {
         let parts = net.read_log(1, request(groups, 0)).parts;
         parts.iter().map(|part| (part.group, part.entries.len(), part.end.is_some())).collect::<Vec<_>>()
@@ -190,12 +191,15 @@ fn an_entry_too_long_for_a_message_comes_with_a_snapshot_in_parts() {
     for sequence in 3..200 {
         net.write(1, sequence, &format!("k{sequence}=v"));
     }
-    let (end, taken) = (net.end(1), net.hosts[&1].truncations());
+    let end = net.end(1);
+    let taken = net.hosts[&1].truncations();
     assert_eq!(net.rows(end.0 + 1, Bytes::new()), None);
     assert_eq!(net.hosts[&1].truncations(), taken, "no snapshot can have that entry");
     assert_eq!(net.rows(end.0, Bytes::new()), None);
 
-    let (mut read, mut positions, mut is_cut) = (Vec::<Row>::new(), vec![Bytes::new()], false);
+    let mut read = Vec::<Row>::new();
+    let mut positions = vec![Bytes::new()];
+    let mut is_cut = false;
     while positions.len() == 1 || !positions[positions.len() - 1].is_empty() {
         let part = net.rows(end.0, positions[positions.len() - 1].clone()).unwrap();
         assert_eq!(((part.index, part.term), part.is_first), (end, positions.len() == 1));

@@ -79,7 +79,8 @@ fn who_was_just_restarted_does_not_stand_before_a_lease_is_over() {
     let mut net = Net::new(&[1, 2, 3], &[GROUP], true);
     let leader = net.elect();
     net.write(leader, 1, "a=1");
-    let (restarted, deaf) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let restarted = leader % 3 + 1;
+    let deaf = (leader + 1) % 3 + 1;
     // This store would elect anybody by now.
     net.cut.extend([(leader, deaf), (deaf, leader)]);
     net.ticks(20);

@@ -30,7 +30,8 @@ fn at_rest_time_passes_in_steps_from_heartbeat_to_heartbeat() {
         }
         net.settle();
     };
-    let (before, mut slept) = (net.sent, 0);
+    let before = net.sent;
+    let mut slept = 0;
     for _ in 0..300 {
         step(&mut net);
         slept += net.hosts.values().filter(|host| host.rest_ticks() > 1).count();

@@ -98,7 +98,8 @@ fn a_directory_that_another_host_has_moved_loses_its_old_name() {
     let old = world.cluster.put(InodeId::ROOT, "old", InodeType::Directory);
     let new = world.cluster.put(InodeId::ROOT, "new", InodeType::Directory);
     let inode = world.cluster.put(old, "d", InodeType::Directory);
-    let (old_parent, new_parent) = (world.lookup(ROOT, "old"), world.lookup(ROOT, "new"));
+    let old_parent = world.lookup(ROOT, "old");
+    let new_parent = world.lookup(ROOT, "new");
     let node = world.lookup(old_parent, "d");
     world.cluster.names.remove(&place(old, "d"));
     world.cluster.names.insert(place(new, "d"), inode);
@@ -361,7 +362,8 @@ fn a_thread_that_opens_many_files_asks_once_for_each() {
 #[test]
 fn a_device_is_made_and_is_no_version_of_a_file() {
     let mut world = World::new();
-    let (special, device) = (SpecialFile::CharacterDevice, Device(0x0103));
+    let special = SpecialFile::CharacterDevice;
+    let device = Device(0x0103);
     let made = world.make(ROOT, "null", New::SpecialFile(special, device), 0o600).unwrap().shown;
     assert_eq!((made.attributes.inode.special_file(), made.attributes.device), (Some(special), device));
     assert_eq!(world.lookup(ROOT, "null"), made.node);
@@ -480,7 +482,8 @@ fn a_read_only_mount_changes_nothing() {
 
 #[test]
 fn the_look_ups_of_a_former_process_do_not_count_against_a_new_node() {
-    let (mut former, mut world) = (World::new(), World::new());
+    let mut former = World::new();
+    let mut world = World::new();
     former.cluster.put(InodeId::ROOT, "f", InodeType::File);
     let node = former.lookup(ROOT, "f");
     world.cluster = former.cluster;

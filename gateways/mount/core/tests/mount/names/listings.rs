@@ -22,7 +22,8 @@ fn world(files: usize) -> (World, HandleId) {
 }
 
 fn all(world: &mut World, handle: HandleId, plus: bool) -> Vec<(String, NodeId)> {
-    let (mut all, mut offset) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut offset = 0;
     loop {
         let (names, next) = world.list(handle, offset, ROOM, plus);
         if names.is_empty() {

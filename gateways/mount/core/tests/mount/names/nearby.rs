@@ -80,9 +80,11 @@ fn a_page_answers_for_a_moment() {
 fn what_was_changed_since_is_asked_for() {
     let mut world = world(20);
     // Through this mount.
-    let (removed, moved) = (name(70), name(71));
+    let removed = name(70);
+    let moved = name(71);
     world.ask(Request::Remove { parent: ROOT, name: removed.clone().into(), is_directory: false }).unwrap();
-    let (from, to) = ((ROOT, moved.clone().into()), (ROOT, "new".into()));
+    let from = (ROOT, moved.clone().into());
+    let to = (ROOT, "new".into());
     world.ask(Request::Rename { from, to, how: Renaming::Replace, whiteout: None, thread: 7 }).unwrap();
     assert_eq!(inode(&mut world, &removed), Err(Errno::NOENT));
     assert_eq!(inode(&mut world, &moved), Err(Errno::NOENT));

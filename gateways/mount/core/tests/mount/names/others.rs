@@ -52,7 +52,8 @@ fn only_a_rename_is_refused_and_only_once() {
         ["a2", "a2", "b2"].map(|name| is_refused(&mut world, name, RENAMERS[0])),
         [true, false, false]
     );
-    let (from, to) = ((ROOT, "a2".into()), (ROOT, "b2".into()));
+    let from = (ROOT, "a2".into());
+    let to = (ROOT, "b2".into());
     world
         .ask(Request::Rename { from, to, how: Renaming::Replace, whiteout: None, thread: RENAMERS[0] })
         .unwrap();
@@ -68,7 +69,8 @@ fn the_rename_of_another_thread_does_not_get_a_rename_refused_twice() {
     }
     rename_elsewhere(&mut world, "a", "shared");
     assert!(is_refused(&mut world, "shared", RENAMERS[0]));
-    let (from, to) = ((ROOT, "b".into()), (ROOT, "shared".into()));
+    let from = (ROOT, "b".into());
+    let to = (ROOT, "shared".into());
     world
         .ask(Request::Rename { from, to, how: Renaming::Replace, whiteout: None, thread: RENAMERS[1] })
         .unwrap();

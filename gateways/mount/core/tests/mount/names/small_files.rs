@@ -22,7 +22,8 @@ fn listed(world: &mut World, name: &str, size: u64) -> Vec<(NodeId, InodeId)> {
     }
     let node = world.lookup(NodeId::ROOT, name);
     let Ok(Reply::Opened(opened)) = world.ask(Request::OpenDirectory { node }) else { panic!() };
-    let (mut nodes, mut offset) = (Vec::new(), 0);
+    let mut nodes = Vec::new();
+    let mut offset = 0;
     while nodes.len() < FILES + 2 {
         let (names, next) = world.list(opened.handle, offset, 1 << 20, true);
         nodes.extend(names.into_iter().map(|(_, node)| node));
@@ -33,7 +34,9 @@ fn listed(world: &mut World, name: &str, size: u64) -> Vec<(NodeId, InodeId)> {
 
 /// Reads files. Returns the batches, and how many files were in one when they were read.
 fn read(world: &mut World, files: &[(NodeId, InodeId)]) -> (Vec<Vec<InodeId>>, usize) {
-    let (mut batches, mut fetched, mut hits) = (Vec::new(), BTreeSet::new(), 0);
+    let mut batches = Vec::new();
+    let mut fetched = BTreeSet::new();
+    let mut hits = 0;
     for (node, version) in files {
         let batch = world.names.read_ahead_from(*node, u64::MAX);
         assert!(batch.iter().all(|version| fetched.insert(*version)), "a file is fetched twice");

@@ -61,7 +61,8 @@ impl Cluster {
     /// Another host makes something, or saves a file over: then the new version has the identity of the one before.
     pub fn put(&mut self, directory: InodeId, name: &str, kind: InodeType) -> InodeId {
         let mut found = self.new_inode(kind);
-        let (inode, place) = (found.attributes.inode, place(directory, name));
+        let inode = found.attributes.inode;
+        let place = place(directory, name);
         let before = self.names.get(&place).and_then(|before| self.inodes.get(before));
         if let Some(before) = before.filter(|before| before.attributes.is_file() && kind == InodeType::File) {
             found.attributes.identity = before.attributes.identity;
@@ -116,7 +117,8 @@ impl Cluster {
             }
             Call::Root { time } => {
                 let time = std::str::from_utf8(time).ok().and_then(|time| time.parse().ok());
-                let (at, root) = (Time(time.ok_or(Errno::NOENT)?), found(&self.inodes, InodeId::ROOT)?);
+                let at = Time(time.ok_or(Errno::NOENT)?);
+                let root = found(&self.inodes, InodeId::ROOT)?;
                 Answer::Root(Past { at, root }, Time(self.made))
             }
             Call::Snapshot { .. } => return Err(Errno::NOENT),
@@ -125,7 +127,8 @@ impl Cluster {
             Call::CheckPath { directory, .. } if self.names.values().any(|inode| inode == directory) => done,
             Call::CheckPath { .. } => Answer::Gone(Time(self.made)),
             Call::MakeEggs { place, permissions } => {
-                let (place, what) = (place.clone(), New::Directory);
+                let place = place.clone();
+                let what = New::Directory;
                 self.answer(&Call::Make { place, what, permissions: permissions.clone() })?
             }
             Call::IsRenaming { thread, .. } => Answer::IsRenaming(RENAMERS.contains(thread)),

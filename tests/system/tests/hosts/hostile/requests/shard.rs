@@ -106,8 +106,12 @@ impl Requests {
     }
 
     fn lease_op(&mut self) -> WriteOp {
-        let (lease, lifetime_ms, action) = (self.u64(), self.u32(), self.rng.random_range(-1..6));
-        let (directory, name, expected) = (self.inode(), self.name(), self.some(Self::u64));
+        let lease = self.u64();
+        let lifetime_ms = self.u32();
+        let action = self.rng.random_range(-1..6);
+        let directory = self.inode();
+        let name = self.name();
+        let expected = self.some(Self::u64);
         match self.rng.random_range(0..10) {
             0 => WriteOp::TakeLease(pb::TakeLease {
                 lifetime_ms,
@@ -173,7 +177,9 @@ impl Requests {
 
     fn lease_read(&mut self) -> shard_request::Op {
         use shard_request::Op;
-        let (lease, directory, name) = (self.u64(), self.inode(), self.name());
+        let lease = self.u64();
+        let directory = self.inode();
+        let name = self.name();
         match self.rng.random_range(0..4) {
             3 => Op::AwaitRecall(pb::AwaitRecall {
                 reader: self.some(Self::reader),
@@ -190,13 +196,18 @@ impl Requests {
 
     fn write_op(&mut self) -> pb::WriteOp {
         let replace = self.rng.random_range(-1..3);
-        let (directory, file, cookie, name) = (self.inode(), self.inode(), self.u64(), self.name());
-        let (transaction, owner) = (self.u64(), self.inode());
+        let directory = self.inode();
+        let file = self.inode();
+        let cookie = self.u64();
+        let name = self.name();
+        let transaction = self.u64();
+        let owner = self.inode();
         let op = match self.rng.random_range(0..54) {
             _ if self.rng.random_bool(0.1) => self.lease_op(),
             _ if self.rng.random_bool(0.05) => self.version_op(),
             0 if self.rng.random_bool(0.3) => {
-                let (storage_class, data) = (self.rng.random_range(0..5), self.rng.random_range(0..6));
+                let storage_class = self.rng.random_range(0..5);
+                let data = self.rng.random_range(0..6);
                 let reserve = Some(pb::ReservedLayout {
                     storage_class,
                     data,
@@ -306,7 +317,8 @@ impl Requests {
             }),
             16 => WriteOp::UnlockEdge(pb::UnlockEdge { transaction, directory, name }),
             17 => {
-                let (target, came_from) = (file, self.other_name());
+                let target = file;
+                let came_from = self.other_name();
                 WriteOp::LinkEdge(pb::LinkEdge {
                     transaction,
                     directory,
@@ -380,17 +392,22 @@ impl Requests {
                 owners: self.many(|this| pb::DirectoryOwner { directory: this.inode(), owner: this.inode() }),
             }),
             28 => {
-                let (died_at, target, new_name) = (self.u64(), file, self.name());
+                let died_at = self.u64();
+                let target = file;
+                let new_name = self.name();
                 WriteOp::Undelete(pb::Undelete { directory, name, died_at, target, new_name })
             }
             29 => {
-                let (died_at, target, owned) = (self.u64(), file, self.u32().is_multiple_of(2));
+                let died_at = self.u64();
+                let target = file;
+                let owned = self.u32().is_multiple_of(2);
                 let removal = self.removal();
                 WriteOp::Purge(pb::Purge { directory, name, died_at, target, owned, removal })
             }
             30 => WriteOp::ReviveDirectory(pb::ReviveDirectory { transaction, directory, owner }),
             31 => {
-                let (died_at, target) = (self.u64(), file);
+                let died_at = self.u64();
+                let target = file;
                 WriteOp::LockDeadEdge(pb::LockDeadEdge {
                     transaction,
                     directory,
@@ -401,7 +418,9 @@ impl Requests {
                 })
             }
             32 => {
-                let (died_at, target, removal) = (self.u64(), file, self.removal());
+                let died_at = self.u64();
+                let target = file;
+                let removal = self.removal();
                 let step = pb::PurgeDeadEdge { transaction, directory, name, died_at, target, removal };
                 WriteOp::PurgeDeadEdge(step)
             }
